@@ -70,6 +70,19 @@ enum Login {
 }
 
 impl Client {
+    /// The limits that apply to this client, given the server's.
+    fn limits<'a>(&self, configured: &'a Limits) -> Cow<'a, Limits> {
+        if !self.is_local {
+            return Cow::Borrowed(configured);
+        }
+        let default = Limits::default();
+        Cow::Owned(Limits {
+            max_payload: default.max_payload.max(configured.max_payload),
+            max_control_line: default.max_control_line.max(configured.max_control_line),
+            ..default
+        })
+    }
+
     /// The user, once the client has logged in.
     pub fn user(&self) -> Option<&User> {
         self.policy.as_ref().map(|policy| &*policy.user)
@@ -262,26 +275,15 @@ impl Router {
                 client.login = Login::Due;
                 self.wake(id);
             }
+            let is_over =
+                |it: &Client| it.subscriptions.len() > it.limits(&self.limits).max_subscriptions;
             if position >= self.limits.max_connections {
                 self.fail(id, TOO_MANY_CLIENTS);
-            } else if self.connections[id.0].subscriptions() > self.limits_of(id).max_subscriptions
-            {
+            } else if self.connections[id.0].client().is_some_and(is_over) {
                 self.fail(id, "maximum subscriptions exceeded");
             }
         }
         self.sweep();
-    }
-
-    fn limits_of(&self, id: ConnectionId) -> Cow<'_, Limits> {
-        if !self.connections[id.0].client().is_some_and(|client| client.is_local) {
-            return Cow::Borrowed(&self.limits);
-        }
-        let default = Limits::default();
-        Cow::Owned(Limits {
-            max_payload: default.max_payload.max(self.limits.max_payload),
-            max_control_line: default.max_control_line.max(self.limits.max_control_line),
-            ..default
-        })
     }
 
     fn client_ids(&self) -> Vec<ConnectionId> {
@@ -363,8 +365,9 @@ impl Router {
         id: ConnectionId,
         input: &[u8],
     ) -> Result<Parsed<()>, Violation> {
-        let is_admitted = self.client_mut(id).policy.is_some();
-        let (operation, length) = match parse(input, &self.limits_of(id), is_admitted)? {
+        let client = self.connections[id.0].client().ok_or(MALFORMED)?;
+        let (limits, is_admitted) = (client.limits(&self.limits), client.policy.is_some());
+        let (operation, length) = match parse(input, &limits, is_admitted)? {
             Parsed::Complete(operation, length) => (operation, length),
             Parsed::Needs(length) => return Ok(Parsed::Needs(length)),
         };
@@ -425,7 +428,8 @@ impl Router {
     fn subscribe(&mut self, id: ConnectionId, subject: &[u8], queue: &[u8], sid: &[u8]) {
         // Their memory is no longer counted, so they must go faster than new ones come.
         self.remove_orphans(2);
-        let most = self.limits_of(id).max_subscriptions;
+        let Some(client) = self.connections[id.0].client() else { return };
+        let most = client.limits(&self.limits).max_subscriptions;
         let client = self.client_mut(id);
         let Some(policy) = &client.policy else { return };
         if !is_valid_filter(subject) {

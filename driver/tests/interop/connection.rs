@@ -481,7 +481,7 @@ async fn a_delivery_fits_max_payload_without_the_field_that_names_its_source() {
 }
 
 #[tokio::test]
-async fn a_subject_with_an_at_sign_is_delivered_whole_or_reported() {
+async fn a_subject_with_an_at_sign_is_delivered_whole_without_a_warning() {
     for release in [Release::Newest, Release::Older] {
         let ports = Ports::claim();
         let address = ports.address(0);
@@ -499,8 +499,7 @@ async fn a_subject_with_an_at_sign_is_delivered_whole_or_reported() {
             .await;
         let is_cut = client.receive().subject != b"to.me@example.org";
         let is_reported = link.transport.nats_warnings().concat().contains("to.me@example.org");
-        let is_old = release.effective() == Release::Older;
-        assert_eq!((is_cut, is_reported), (is_old, is_old), "{release:?}");
+        assert_eq!((is_cut, is_reported), (false, false), "{release:?}");
     }
 }
 

@@ -5,6 +5,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -112,7 +113,8 @@ impl Transfers {
             let description = format!("{}: another restore is in progress", taken.description);
             return Err(ApiError { description: description.into(), ..taken });
         }
-        if let Some(state) = state.and_then(|it| serde_json::from_str(it.get()).ok()) {
+        let state = state.map(|it| Bytes::copy_from_slice(it.get().as_bytes()));
+        if let Some(Ok(state)) = state.map(|it| read_required(&it, &groups.config.limits)) {
             config.note_copied_until(&state);
         }
         let id = new_transfer_id(&mut groups.random);

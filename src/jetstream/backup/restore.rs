@@ -8,6 +8,7 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -267,7 +268,10 @@ impl Restore {
             (self.weight, self.active) = (self.weight - weight, groups.now);
         }
         if !self.removals.is_empty() && self.uncommitted.is_empty() {
-            self.remove(groups);
+            let due = self.due_removals(groups);
+            if !due.is_empty() {
+                groups.with_stream(self.group, |stream, _| stream.release(&due));
+            }
         }
         let mut limits = Cow::Borrowed(&groups.config.limits);
         if groups.out.clients.is_importing {
@@ -349,15 +353,13 @@ impl Restore {
         Ok(())
     }
 
-    fn remove(&mut self, groups: &mut Groups) {
-        let Some(stream) = self.led_stream(groups) else { return };
+    fn due_removals(&mut self, groups: &Groups) -> Vec<Sequence> {
+        let Some(stream) = self.led_stream(groups) else { return Vec::new() };
         let Progress { has_advanced, due } = self.removals.advance(stream, groups.now);
         if has_advanced {
             self.active = groups.now;
         }
-        if !due.is_empty() {
-            groups.with_stream(self.group, |stream, _| stream.release(&due));
-        }
+        due
     }
 
     /// Checks that no message had to make room for one that was removed later.

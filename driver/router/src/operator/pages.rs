@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use super::Request;
 use super::listings::Listing;
-use crate::accounts::Space;
-use crate::{Connection, NATS_VERSION, Router, Traffic};
+use crate::accounts::{Accounts, Space};
+use crate::{Connection, Counters, NATS_VERSION, Router, Traffic};
 
 /// The options of a page. Over HTTP, all values are text, and some keys are shorter.
 #[derive(Clone, Copy)]
@@ -143,29 +143,10 @@ impl Router {
             "failed_logins": counters.failed_logins, "websocket": websocket, "ws_connect_urls": self.websocket_urls(),
             "system_account": self.accounts.public_name(Space::System),
         });
-        varz.as_object_mut().into_iter().for_each(|varz| varz.extend(self.by_kind()));
+        varz.as_object_mut()
+            .into_iter()
+            .for_each(|varz| varz.extend(by_kind(&self.counters, &self.accounts)));
         varz
-    }
-
-    /// The counters of `/varz` that tell clients from routes.
-    fn by_kind(&self) -> impl Iterator<Item = (String, Value)> {
-        let (counters, usages) = (&self.counters, || self.accounts.usages());
-        let received = sum(usages().map(|it| it.from_clients));
-        let sent = sum(usages().map(|it| it.to_clients));
-        let kinds = |clients: u64, routes: u64| json!({ "clients": clients, "routes": routes, "gateways": 0, "leafs": 0 });
-        let slow_clients = counters.slow_consumers - counters.slow_routes;
-        [
-            ("in_client_msgs", received.messages.into()),
-            ("in_client_bytes", received.bytes.into()),
-            ("out_client_msgs", sent.messages.into()),
-            ("out_client_bytes", sent.bytes.into()),
-            ("stalled_clients", counters.stalls.into()),
-            ("stale_connections", (counters.stale_clients + counters.stale_routes).into()),
-            ("stale_connection_stats", kinds(counters.stale_clients, counters.stale_routes)),
-            ("slow_consumer_stats", kinds(slow_clients, counters.slow_routes)),
-        ]
-        .into_iter()
-        .map(|(key, value)| (key.into(), value))
     }
 
     fn statsz(&self) -> Value {
@@ -230,6 +211,26 @@ impl Router {
             "sent": data(usage.to_clients, usage.to_routes), "received": data(usage.from_clients, usage.from_routes),
         })
     }
+}
+
+/// The counters of `/varz` that tell clients from routes.
+fn by_kind(counters: &Counters, accounts: &Accounts) -> impl Iterator<Item = (String, Value)> {
+    let received = sum(accounts.usages().map(|it| it.from_clients));
+    let sent = sum(accounts.usages().map(|it| it.to_clients));
+    let kinds = |clients: u64, routes: u64| json!({ "clients": clients, "routes": routes, "gateways": 0, "leafs": 0 });
+    let slow_clients = counters.slow_consumers - counters.slow_routes;
+    [
+        ("in_client_msgs", received.messages.into()),
+        ("in_client_bytes", received.bytes.into()),
+        ("out_client_msgs", sent.messages.into()),
+        ("out_client_bytes", sent.bytes.into()),
+        ("stalled_clients", counters.stalls.into()),
+        ("stale_connections", (counters.stale_clients + counters.stale_routes).into()),
+        ("stale_connection_stats", kinds(counters.stale_clients, counters.stale_routes)),
+        ("slow_consumer_stats", kinds(slow_clients, counters.slow_routes)),
+    ]
+    .into_iter()
+    .map(|(key, value)| (key.into(), value))
 }
 
 fn sum(all: impl IntoIterator<Item = Traffic>) -> Traffic {

@@ -44,8 +44,8 @@ impl Info {
     /// Whether the server takes a delivery's subject from behind the last `@` of its reply subject,
     /// so that it cuts a subject which contains one.
     pub(super) fn cuts_subjects(&self) -> bool {
-        let mut numbers = self.version.split('.').map(str::parse::<u32>);
-        matches!((numbers.next(), numbers.next()), (Some(Ok(2)), Some(Ok(..=10))))
+        let numbers = self.version.split(['.', '-']).map_while(|it| it.parse::<u32>().ok());
+        matches!(Vec::from_iter(numbers)[..], [2, ..=9, ..] | [2, 10, ..=27] | [2, 11, ..=1])
     }
 }
 
@@ -72,5 +72,18 @@ impl Permission {
         // Replies to a service of another account are always allowed.
         subject.starts_with(b"_R_.")
             || (self.allow.is_empty() || listed(&self.allow)) && !listed(&self.deny)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Info;
+
+    #[test]
+    fn subjects_are_cut_before_2_10_28_and_2_11_2() {
+        let cuts =
+            |version: &str| Info { version: version.into(), ..Info::default() }.cuts_subjects();
+        assert!(["2.9.25", "2.10.27", "2.11.0-RC.1", "2.11.1"].into_iter().all(cuts));
+        assert!(!["2.10.28", "2.11.2", "2.12.0", "3.0.0", ""].into_iter().any(cuts));
     }
 }

@@ -136,7 +136,7 @@ impl Sender {
                 if is_ack && self.cuts_subjects && message.subject.contains(&b'@') {
                     self.warnings.raise(Warning::CutSubject, || {
                         format!(
-                            "the NATS server delivers {} without the part up to the last @: upgrade it from version 2.10 or older",
+                            "the NATS server delivers {} without the part up to the last @: upgrade it to 2.10.28, or to 2.11.2 or later",
                             abridged(&message.subject)
                         )
                     });
