@@ -24,8 +24,10 @@ const BYTES_PER_SECOND: f64 = 50e6;
 const MESSAGES_PER_SECOND: f64 = 100e3;
 const ASSETS_PER_SECOND: f64 = 50.0;
 
-const UNREADABLE: &str = "restore the file; or start and stop nats-server, which drops what it cannot \
-    read; or move the directory of the stream or consumer away, to go on without it";
+const UNREADABLE: &str =
+    "restore the file, or move the directory of the stream or consumer away to go on without it";
+const DAMAGED_BLOCK: &str = "restore the file; or stop nats-server, delete the index.db beside the \
+    file, and start and stop nats-server, which drops that block's messages from the damage on";
 const REFUSED: &str = "update or delete it with nats-server, or move its directory away";
 
 /// Something that would make a start fail.
@@ -47,7 +49,11 @@ impl Obstacle {
     fn unreadable(ImportError(cause): ImportError) -> Self {
         let for_key =
             "give the server's configuration with -c, and in it the key as key or prev_key";
-        let remedy = if cause.ends_with(KEY_SETTING) { for_key } else { UNREADABLE };
+        let remedy = match () {
+            () if cause.ends_with(KEY_SETTING) => for_key,
+            () if cause.contains("/msgs") => DAMAGED_BLOCK,
+            () => UNREADABLE,
+        };
         Self::new(cause, Some(remedy))
     }
 }

@@ -218,7 +218,10 @@ impl Store {
                 tracing::info!(target: LOG, "checked {done} of {} streams", self.streams.len());
             }
             let Some(StreamEntry { definition, consumers, .. }) = catalog.streams.get(key) else {
-                tracing::warn!(target: LOG, "skipping {dir:?}: nats-server has no such stream");
+                // A meta group that cannot be read says nothing about a stream.
+                if !self.is_clustered() || !catalog.peers.is_empty() {
+                    tracing::warn!(target: LOG, "skipping {dir:?}: nats-server has no such stream");
+                }
                 continue;
             };
             let replicas = consumers.iter().map(|(name, it)| {

@@ -51,6 +51,9 @@ fn add_accounts(config: &mut Config, names: impl Iterator<Item = String>) -> Vec
         } else if config.logins.iter().any(|login| login.account == name) {
             "expected that it has JetStream"
         } else {
+            if !config.logins.is_empty() {
+                tracing::warn!(target: LOG, "nats-server's store has streams of the account {name:?}, which the configuration lacks: no client can use them");
+            }
             config.accounts.entry(name).or_default();
             continue;
         };

@@ -106,9 +106,11 @@ fn report(dir: &Path, rehearsal: &Rehearsal, is_clustered: bool) -> anyhow::Resu
         let (mib, seconds) = (bytes.div_ceil(1 << 20), downtime.as_secs() + 1);
         println!("the import needs up to {mib} MiB, and about {seconds} s without clients");
     }
+    // The other servers' replicas may make up for this one's.
+    let would = if is_clustered { "may" } else { "would" };
     ensure!(
         obstacles.is_empty(),
-        "{shown}: the import would fail, for the {} reason(s) above",
+        "{shown}: the import {would} fail, for the {} reason(s) above",
         obstacles.len()
     );
     if is_clustered && !is_done {

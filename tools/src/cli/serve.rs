@@ -415,8 +415,11 @@ fn write_run_files(
         ports["websocket"] = vec![url].into();
     }
     let ports = ports.to_string();
-    let ports_file =
-        config.ports_file_dir.as_ref().map(|dir| dir.join(format!("{program}_{pid}.ports")));
+    let ports_dir = config.ports_file_dir.as_ref().filter(|dir| dir.is_dir());
+    if let (Some(dir), None) = (&config.ports_file_dir, ports_dir) {
+        tracing::warn!("ports_file_dir {} is no directory: writing no ports file", dir.display());
+    }
+    let ports_file = ports_dir.map(|dir| dir.join(format!("{program}_{pid}.ports")));
     let wanted = [(config.pid_file.clone(), pid.to_string()), (ports_file, ports)];
     let mut changes = Vec::new();
     for (file, (path, text)) in current.iter_mut().zip(wanted) {

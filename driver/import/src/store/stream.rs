@@ -48,6 +48,9 @@ impl Messages {
         keys: &StoreKeys,
     ) -> Result<Self> {
         let blocks = Blocks::of(dir, keys)?;
+        if !blocks.dir.is_dir() {
+            tracing::warn!(target: LOG, "{:?} is missing: that stream's messages may be lost", blocks.dir);
+        }
         let (index, end) = (blocks.index()?, blocks.end()?);
         let is_current = index.as_ref().filter(|it| !it.exceeds(config)).is_some_and(|it| {
             it.end == end || it.end.block == end.block && end.checksum == 0 && it.spans.is_empty()

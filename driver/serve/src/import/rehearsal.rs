@@ -54,11 +54,24 @@ impl Server {
             let remedy = "give the key of the earlier start, as the key or the previous key";
             rehearsal.obstacles.push(Obstacle::new(why, Some(remedy)));
         }
+        let files = [("pid_file", &config.pid_file), ("log_file", &config.log_file)];
+        let unwritable =
+            files.into_iter().filter_map(|(key, file)| check_file(key, file.as_ref()?));
+        rehearsal.obstacles.extend(unwritable);
         if !rehearsal.is_done {
             rehearsal.obstacles.extend(check_disk(&data_dir, rehearsal.bytes));
         }
         Ok(Some(rehearsal))
     }
+}
+
+/// Checks that the server can write the file of a setting.
+fn check_file(key: &str, file: &Path) -> Option<Obstacle> {
+    let file = std::path::absolute(file).ok()?;
+    let existing = if file.exists() { &file } else { file.parent()? };
+    let why = rustix::fs::access(existing, Access::WRITE_OK).err()?;
+    let remedy = "create its directory, and let the server's user write there";
+    Some(Obstacle::new(format!("{key} {}: {why}", file.display()), Some(remedy)))
 }
 
 /// Checks that a data directory, which need not exist yet, can take so many bytes.

@@ -92,6 +92,7 @@ async fn a_rehearsal_lists_every_obstacle_and_writes_nothing() {
         jetwake(&["import", "--check", "-c", utf8(&conf)]).run()
     };
     assert_contains(check(ACCOUNTS).succeeds(), "s without clients");
+    check(&format!("{ACCOUNTS}pid_file: {:?}", bed.path("none/pid"))).fails(1, "none/pid");
 
     fs::write(stream_file(&bed, 0, "BLOCK/msgs/1.blk"), [[40, 0, 0, 0]; 20].concat()).unwrap();
     fs::write(stream_file(&bed, 0, "META/meta.inf"), "{").unwrap();
@@ -110,6 +111,32 @@ async fn a_rehearsal_lists_every_obstacle_and_writes_nothing() {
     }
     assert_eq!(errors.matches("remedy:").count(), 4, "{errors}");
     assert!(before == (tree(&dir), files(&dir)));
+}
+
+#[tokio::test]
+async fn the_remedy_for_a_damaged_block_works_and_doubts_are_logged() {
+    let Some(mut bed) = single(Release::Newest).await else { return };
+    for name in ["S", "BARE"] {
+        fill(&bed.client(0).await, json!({"name": name}), 10, 1000).await;
+    }
+    bed.stop(0);
+    let path = stream_file(&bed, 0, "S/msgs/1.blk");
+    let mut block = fs::read(&path).unwrap();
+    block[5500] ^= 1;
+    fs::write(&path, block).unwrap();
+    jetwake(&["import", "--check", utf8(&bed.dir(0))]).run().fails(1, "delete the index.db");
+    fs::remove_file(path.with_file_name("index.db")).unwrap();
+    bed.run(0).await;
+    bed.stop(0);
+
+    fs::remove_dir_all(stream_file(&bed, 0, "BARE/msgs")).unwrap();
+    let more = format!("{}ports_file_dir: {:?}", ACCOUNTS.replace("APP", "App"), bed.path("none"));
+    fs::write(bed.path("more.conf"), more).unwrap();
+    swap(&mut bed, 0, &[]);
+    bed.logs(0, "Server is ready").await;
+    for warning in ["BARE/msgs\" is missing", "which the configuration lacks", "no ports file"] {
+        assert_contains(bed.log(0), warning);
+    }
 }
 
 #[tokio::test]
