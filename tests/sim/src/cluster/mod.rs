@@ -15,7 +15,9 @@ mod corruption;
 pub(crate) mod driver;
 mod engine;
 mod falsify;
+mod final_checks;
 mod health;
+mod inspect;
 mod leaves;
 mod left_behind;
 mod losses;
@@ -37,6 +39,7 @@ mod steer;
 mod succession;
 mod turn;
 mod unreliable_catchup;
+mod wait;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

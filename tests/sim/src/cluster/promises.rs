@@ -17,9 +17,10 @@ use serde_json::Value;
 
 use self::exemptions::Record;
 use super::Cluster;
+use super::final_checks::KEPT;
 use super::leaves::JetStream;
 use super::losses::Harm;
-use super::settle::{KEPT, MAX_EXTENSIONS, PROGRESS};
+use super::wait::{MAX_EXTENSIONS, PROGRESS};
 use crate::checkers::acked_kept::Contents;
 use crate::checkers::copies::{MIRROR, Origin, SOURCE};
 use crate::checkers::delivery::{AT_LEAST_ONCE, Broken, Deliveries, Delivery, WORK_QUEUE};

@@ -7,7 +7,7 @@ use jetwake::time::Duration;
 use serde_json::json;
 
 use super::Cluster;
-use super::settle::PROGRESS;
+use super::wait::PROGRESS;
 use crate::client::{Told, told};
 use crate::network::Machine;
 
