@@ -24,7 +24,7 @@ const LEGACY_DIRECTORIES: [&str; 5] = ["log", "store", "votes", "standing", "sna
 pub(super) const SEGMENTS: &str = "segments";
 
 /// The contents of `format`. The number increases with every change that older releases cannot
-/// read. A start gives a directory the current format.
+/// read, including a new kind of entry in a log. A start gives a directory the current format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Format {
     /// The format that a start converts.
@@ -32,16 +32,20 @@ pub(super) enum Format {
     Third,
     Fourth,
     FourthEncrypted,
+    Fifth,
+    FifthEncrypted,
     Plain,
     Encrypted,
 }
 
 impl Format {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 8] = [
         Self::Legacy,
         Self::Third,
         Self::Fourth,
         Self::FourthEncrypted,
+        Self::Fifth,
+        Self::FifthEncrypted,
         Self::Plain,
         Self::Encrypted,
     ];
@@ -52,13 +56,15 @@ impl Format {
             Self::Third => "jetwake disk 3\n",
             Self::Fourth => "jetwake disk 4\n",
             Self::FourthEncrypted => "jetwake disk 4 encrypted\n",
-            Self::Plain => "jetwake disk 5\n",
-            Self::Encrypted => "jetwake disk 5 encrypted\n",
+            Self::Fifth => "jetwake disk 5\n",
+            Self::FifthEncrypted => "jetwake disk 5 encrypted\n",
+            Self::Plain => "jetwake disk 6\n",
+            Self::Encrypted => "jetwake disk 6 encrypted\n",
         }
     }
 
     pub(super) const fn is_encrypted(self) -> bool {
-        matches!(self, Self::FourthEncrypted | Self::Encrypted)
+        matches!(self, Self::FourthEncrypted | Self::FifthEncrypted | Self::Encrypted)
     }
 }
 

@@ -14,7 +14,9 @@ use async_nats::jetstream::{self, stream};
 use futures_util::StreamExt;
 
 use crate::rig::Cluster;
-use crate::support::{PROGRAM, Ports, Process, Processes, ensure, eventually, node_name, wait_for};
+use crate::support::{
+    PROGRAM, Ports, Process, Processes, Run, ensure, eventually, node_name, wait_for,
+};
 
 fn line(number: usize) -> String {
     format!("{number:08} {}", "x".repeat(number % 2000))
@@ -64,11 +66,18 @@ fn a_rolling_upgrade_under_load_loses_no_message() {
             cluster.run(node);
             await_more(&cluster, node);
             let format = std::fs::read_to_string(cluster.dir(node).join("format")).unwrap();
-            assert_eq!(format, "jetwake disk 5\n");
+            assert_eq!(format, "jetwake disk 6\n");
         }
     });
     publisher.finish();
     cluster.assert_replicated((0..sent.into_inner()).map(line).collect());
+
+    // The previous release would halt at entries that it does not know, so it must not start.
+    cluster.program = std::env::var_os("JETWAKE_PREVIOUS");
+    if cluster.program.is_some() {
+        cluster.stop(0);
+        cluster.node(0).run().fails(1, "jetwake disk 6");
+    }
 }
 
 fn serve(servers: &mut Processes, ports: &Ports, node: usize, program: &OsStr) {

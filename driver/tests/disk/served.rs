@@ -207,7 +207,7 @@ async fn is_protected_after_one_start(version: u8) {
     }
     server.start(PROGRAM).await;
     server.process.kill(0);
-    assert_eq!(format(), "jetwake disk 5 encrypted\n");
+    assert_eq!(format(), "jetwake disk 6 encrypted\n");
     server.survives_each_bad_sector().await;
 }
 
