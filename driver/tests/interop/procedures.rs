@@ -95,10 +95,14 @@ impl Drop for Shell {
     }
 }
 
-/// Follows these pages in one shell, with free ports in place of theirs.
+/// Follows these pages in one shell.
 fn follow(pages: &[&str]) {
+    run(&Vec::from_iter(pages.iter().flat_map(|page| blocks(page))), Path::new(PROGRAM));
+}
+
+/// Runs the blocks with `program` as `jetwake`, and with free ports in place of theirs.
+fn run(blocks: &[Block], program: &Path) {
     let Some(nats) = nats_tool() else { return };
-    let blocks: Vec<_> = pages.iter().flat_map(|page| blocks(page)).collect();
     let mut script: String =
         blocks.iter().map(|block| format!("{}printf %s '{END}'\n", block.commands)).collect();
     let ports = Ports::claim();
@@ -110,7 +114,7 @@ fn follow(pages: &[&str]) {
         let free = ports.address(index).replace("127.0.0.1:", "");
         script = script.replace(&format!("<{port}>"), &free);
     }
-    let programs = [("jetwake", Path::new(PROGRAM)), ("nats", &nats), ("nats-server", upstream())];
+    let programs = [("jetwake", program), ("nats", &nats), ("nats-server", upstream())];
     let mut shell = Shell::start(&script, &programs);
     for (number, Block { commands, output }) in blocks.iter().enumerate() {
         let printed = shell.output_of(number, commands);
@@ -132,9 +136,23 @@ fn a_nats_server_is_replaced_and_comes_back() {
     follow(&["procedures/swap"]);
 }
 
+/// `JETWAKE_PREVIOUS` names the release that runs before the upgrade, and after the way back.
 #[test]
 fn a_cluster_upgrades_and_goes_back() {
-    follow(&["procedures/cluster", "procedures/upgrade"]);
+    let previous = std::env::var("JETWAKE_PREVIOUS").unwrap_or(PROGRAM.into());
+    let (mut cluster, mut upgrade) = (blocks("procedures/cluster"), blocks("procedures/upgrade"));
+    // The first 0.2.0 needs the servers' names in its routes.
+    for block in cluster.iter_mut().filter(|_| previous != PROGRAM) {
+        for n in 1..=3 {
+            let named = format!("'n{n}=127.0.0.{n}:6222'");
+            block.commands = block.commands.replace(&format!("nats://127.0.0.{n}:6222"), &named);
+        }
+    }
+    // The page leaves it to the reader how to install the new program.
+    let check = upgrade.iter_mut().find(|block| block.commands.starts_with("jetwake serve --test"));
+    check.unwrap().commands.insert_str(0, &format!("ln -sf '{PROGRAM}' ../bin/jetwake\n"));
+    cluster.append(&mut upgrade);
+    run(&cluster, Path::new(&previous));
 }
 
 #[test]
