@@ -62,8 +62,8 @@ async fn a_position_is_found_across_duplicates(release: Release) {
     let Some(mut bed) = single(release).await else { return };
     let client = bed.client(0).await;
     create(&client, &json!({"name": "ORDERS", "duplicate_window": 100_000_000})).await;
-    // A source of 2.10 stops for good at a duplicate.
-    let repeated = if release.minor() == 10 { 10 } else { 5 };
+    // A source of 2.10 or 2.11 stops for good at a duplicate.
+    let repeated = if release.minor() < 12 { 10 } else { 5 };
     for ids in [0..10, repeated..30] {
         for id in ids {
             let mut header = async_nats::HeaderMap::new();
