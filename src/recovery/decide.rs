@@ -7,6 +7,7 @@ use super::facts::{Findings, Vacancy};
 use super::verdict::{Remedy, Verdict};
 use super::{Company, Facts, Incarnation, Kind, Phase};
 use crate::ids::{PeerId, Term};
+use crate::time::Time;
 use crate::wire::control::recovery::{Condition, Replica};
 
 /// What a replica does after a census.
@@ -177,9 +178,9 @@ pub(crate) struct Rescue {
 pub(crate) fn plan_rescue(
     facts: &Facts<'_>,
     found: &Findings<'_>,
+    now: Time,
     draw: impl FnOnce() -> u16,
 ) -> Rescue {
-    let rank = facts.cluster.servers.iter().filter(|server| **server < facts.me).count();
     let highest = Incarnation::of(found.highest_term());
     let recorded = facts.recorded_incarnation();
     // Replicas that are all empty cannot know which incarnations the group has had.
@@ -190,11 +191,29 @@ pub(crate) fn plan_rescue(
     let is_replacement = outlives_removed_servers(facts, found);
     let view = facts.view_of_members(found.replicas);
     Rescue {
-        incarnation: highest.max(recorded).after(rescues, rank as u8),
+        incarnation: highest.max(recorded).after(rescues, rank(facts, found, now)),
         is_lossless: recorded <= highest
             && facts.knows_target()
             && view.has_everything(|it| is_replacement && it.is_unused()),
     }
+}
+
+/// The rank that tells this server's rescue from others with the same count.
+///
+/// It is usually the server's position among the known ones. A disk that has lost data may have
+/// forgotten a rescue with that rank, so it takes a higher one that no other server uses. The clock
+/// picks it, because a configured seed would draw the same number again.
+fn rank(facts: &Facts<'_>, found: &Findings<'_>, now: Time) -> u8 {
+    let others = || facts.cluster.servers.iter().filter(|server| **server != facts.me);
+    let position = others().filter(|server| **server < facts.me).count() as u64;
+    let servers = others().count() as u64 + 1;
+    let is_intact =
+        found.replicas.get(&facts.me).is_some_and(|it| it.condition == Condition::Intact);
+    let higher_ranks =
+        if is_intact { 0 } else { u64::from(u8::MAX).saturating_sub(position) / servers };
+    let milliseconds = now.as_nanos() / 1_000_000;
+    let step = milliseconds.checked_rem(higher_ranks).map_or(0, |it| it + 1);
+    (position + step * servers) as u8
 }
 
 /// What a replica does about the state of one other.

@@ -9,7 +9,7 @@ use crate::ids::{Index, Term};
 const SHIFT: u32 = 40;
 
 /// The number of rescues in the upper 16 bits, and the last survivor's rank in the lower 8. The rank
-/// separates rescues on two sides of a partition.
+/// separates rescues on two sides of a partition, and a rescue from one that its survivor has forgotten.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Incarnation(u64);
 

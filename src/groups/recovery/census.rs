@@ -393,7 +393,7 @@ impl Census {
     fn rescue(&mut self, group: &mut Group, context: &mut Context<'_>) {
         let facts = self.facts(group, &context.pace.cluster);
         let found = self.findings(context.now, context.timers);
-        let plan = plan_rescue(&facts, &found, || context.random.bits() as u16);
+        let plan = plan_rescue(&facts, &found, context.now, || context.random.bits() as u16);
         let Some(incarnation) = plan.incarnation else {
             return group.raft.stop(context, "the group has used up its incarnations".into());
         };

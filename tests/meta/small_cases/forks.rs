@@ -142,3 +142,24 @@ fn a_second_witness_of_an_abandoned_disk_stays_intact() {
     servers.converge().and_then(|()| servers.keeps(&servers.acked)).unwrap();
     assert!(!servers.has_rescued && servers.copies.iter().all(|(at, ..)| *at == 0));
 }
+
+#[test]
+fn a_survivor_that_has_forgotten_its_rescue_starts_another_incarnation() {
+    let mut servers = prepare(Shape::Configured, &[RolledBack, Intact, Intact]);
+    let snapshot = servers.snapshots().remove(0);
+    let term = |servers: &Servers| servers.node(0).status(GroupId(0)).unwrap().term;
+    servers.start(0);
+    servers.serve().unwrap();
+    let forgotten = term(&servers);
+
+    // A peer tells it of the rollback, but does not know of the rescue.
+    servers.exchange(0, snapshot);
+    servers.start(1);
+    servers.tick();
+    assert!(servers.is_impaired(0));
+    servers.stop(1);
+    servers.serve().unwrap();
+    let [forgotten, newest] = [forgotten, term(&servers)].map(|it| it.get() >> 40);
+    assert_eq!([forgotten >> 8, newest >> 8], [1, 1], "each counts one rescue");
+    assert!(forgotten < newest);
+}
