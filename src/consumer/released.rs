@@ -2,7 +2,8 @@
 //!
 //! The consumer's state cannot show whether a message was acknowledged or merely passed, for
 //! example before a change of filters. So each replica of a work queue's consumer lists the
-//! acknowledged messages until the stream has removed them, and its snapshots carry the list.
+//! acknowledged messages until the stream's store has synced their removal, and its snapshots carry
+//! the list.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -10,7 +11,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::Consumer;
-use crate::ids::Sequence;
+use crate::ids::{Sequence, StoreId};
 use crate::wire::{AckPolicy, ConsumerOp, DeliverPolicy, Fault, RetentionPolicy, WireError};
 
 /// The first byte of a snapshot that lists acknowledged messages before the state.
@@ -25,6 +26,9 @@ pub(crate) struct Released {
     has_stream: bool,
     /// Acknowledged messages.
     pub(crate) acked: BTreeSet<Sequence>,
+    /// In a work queue, the acknowledged messages that the stream has removed, each with the change
+    /// that its store has yet to sync.
+    pub(crate) removed: Vec<(StoreId, Sequence)>,
     /// With interest retention, an inclusive range that covers the messages that were passed
     /// without an acknowledgement.
     pub(crate) passed: Option<(Sequence, Sequence)>,
@@ -58,18 +62,20 @@ impl Released {
     /// Completes a snapshot: in a work queue, puts the distances between the acknowledged messages
     /// before the encoded state.
     pub(super) fn prepend_to(&self, state: Bytes) -> Bytes {
-        if self.retention != RetentionPolicy::WorkQueue || self.acked.is_empty() {
+        if !self.is_of_work_queue() || self.acked.is_empty() && self.removed.is_empty() {
             return state;
         }
+        let removed = self.removed.iter().map(|(_, sequence)| sequence);
+        let acked: BTreeSet<_> = removed.chain(&self.acked).collect();
         let mut previous = Sequence::ZERO;
         let distance = |next: &Sequence| next.since(core::mem::replace(&mut previous, *next));
-        let list = (WITH_ACKED, self.acked.iter().map(distance).collect::<Vec<u64>>());
+        let list = (WITH_ACKED, acked.into_iter().map(distance).collect::<Vec<u64>>());
         let list = postcard::to_allocvec(&list).expect("numbers can be encoded");
         [&list[..], &state[..]].concat().into()
     }
 }
 
-/// Splits a snapshot into the acknowledged messages that a work queue has yet to remove, and the
+/// Splits a snapshot into the acknowledged messages that a work queue may have to remove, and the
 /// encoded [`ConsumerState`](crate::wire::ConsumerState). The state is a suffix of `data`.
 ///
 /// # Errors

@@ -59,7 +59,7 @@ mod sole_replica;
 mod space;
 mod staging;
 mod state;
-mod store;
+pub(crate) mod store;
 #[cfg(test)]
 mod tests;
 mod transform;

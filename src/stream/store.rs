@@ -94,8 +94,13 @@ impl StoreQueue {
     }
 
     /// The last change.
-    pub(super) const fn last(&self) -> StoreId {
+    pub(crate) const fn last(&self) -> StoreId {
         self.last
+    }
+
+    /// The last change that is known to be on disk.
+    pub(crate) const fn last_synced(&self) -> Option<StoreId> {
+        self.synced
     }
 
     /// Requests an fsync of all changes so far, unless one is already requested or complete.

@@ -238,27 +238,28 @@ impl Servers {
                 return None;
             }
             Command::Reinstate(copy) => {
-                const SPARE: GroupId = GroupId(u32::MAX);
                 let place = self.copies.iter().position(|(on, it, _)| *on == at && it == copy);
                 let (.., writes) = self.copies.remove(place.unwrap());
-                let disk = &mut self.servers[at].disk;
-                disk.open(SPARE, &copy.group);
-                for mut write in writes {
-                    if let Command::Write { group, .. } | Command::Store { group, .. } = &mut write
-                    {
-                        *group = SPARE;
-                    }
-                    disk.perform(write);
-                    assert!(matches!(
-                        disk.poll(),
-                        Some(Event::Written { .. } | Event::Stored { .. })
-                    ));
-                }
+                self.rewrite(at, &copy.group, writes);
                 return None;
             }
             _ => {}
         }
         Some(command)
+    }
+
+    /// Gives a group on a server's disk the result of these writes.
+    fn rewrite(&mut self, at: usize, name: &GroupName, writes: Vec<Command>) {
+        const SPARE: GroupId = GroupId(u32::MAX);
+        let disk = &mut self.servers[at].disk;
+        disk.open(SPARE, name);
+        for mut write in writes {
+            if let Command::Write { group, .. } | Command::Store { group, .. } = &mut write {
+                *group = SPARE;
+            }
+            disk.perform(write);
+            assert!(matches!(disk.poll(), Some(Event::Written { .. } | Event::Stored { .. })));
+        }
     }
 
     fn running(&self) -> Vec<usize> {

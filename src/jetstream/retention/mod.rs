@@ -23,6 +23,7 @@ mod barrier;
 mod cadence;
 mod inquiry;
 mod replica;
+mod unsynced;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -252,6 +253,10 @@ impl Retention {
         groups.slots.with_consumers(id, |group, consumers| {
             retained.review_rescue(group, &groups.pace.cluster, &mut groups.out);
             let StateMachine::Stream(stream) = &mut group.machine else { return };
+            if retained.is_work_queue {
+                let replicas = retained.by_replica.keys().copied();
+                retained.unsynced.follow(&stream.contents.store, replicas, consumers);
+            }
             let (index, config, holds) = (stream.index(), stream.config(), sourcing.holds_on(key));
             let view = View {
                 index,
@@ -296,6 +301,9 @@ impl Retention {
             decide_at = publisher
                 .and_then(|mut it| it.retention_stepped(now, (interest, may_differ), finished));
         });
+        if retained.unsynced.take_sync_request() {
+            groups.with_stream(id, |stream, context| _ = stream.contents.store.sync(context.out));
+        }
         match next {
             Next::Finished | Next::Wait | Next::WaitForBarrier => {}
             Next::WaitUntil(time) => drop(self.paused.insert((time, id))),

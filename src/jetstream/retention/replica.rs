@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use super::barrier::Barriers;
 use super::cadence::Cadence;
 use super::inquiry::Inquiries;
+use super::unsynced::UnsyncedRemovals;
 use crate::canary::inject_bug;
 use crate::command::Report;
 use crate::consumer::Consumer;
@@ -61,6 +62,7 @@ pub(super) struct Retained {
     pub(super) releasing: BTreeSet<GroupId>,
     /// In a work queue, the acknowledged messages of deleted consumers.
     pub(super) orphans: BTreeSet<Sequence>,
+    pub(super) unsynced: UnsyncedRemovals,
     /// The last message that an interest stream keeps for the consumers that a rescued meta group may
     /// have lost, until the stream's next update.
     kept_through: Option<Sequence>,
@@ -149,23 +151,27 @@ impl View<'_> {
         Ok(None)
     }
 
-    /// Drops the removed messages from a set, and copies those that are not held until the batch is
-    /// full. Returns the number of held messages that it passed.
-    fn take_acked(&self, acked: &mut BTreeSet<Sequence>, own: &mut Leading) -> u64 {
+    /// Takes the removed messages from a set, and copies those that are not held until the batch is
+    /// full. Returns the removed ones, and the number of held messages that it passed.
+    fn take_acked(
+        &self,
+        acked: &mut BTreeSet<Sequence>,
+        own: &mut Leading,
+    ) -> (Vec<Sequence>, u64) {
         let unfiltered = self.holds.values().filter(|hold| hold.filters.matches_all());
         let end = unfiltered.fold(self.index.last(), |end, hold| end.min(hold.through));
-        let (mut next, mut held) = (Sequence::ZERO, 0);
+        let (mut next, mut removed, mut held) = (Sequence::ZERO, Vec::new(), 0);
         while own.batch.len() < MAX_BATCH
             && let Some(&sequence) = acked.range(next..).next().filter(|at| **at <= end)
         {
             match self.index.contains(sequence) {
                 true if own.may_be_held(*self, sequence) => held += 1,
                 true => own.batch.push(sequence),
-                false => drop(acked.remove(&sequence)),
+                false => removed.extend(acked.take(&sequence)),
             }
             next = sequence.next();
         }
-        held
+        (removed, held)
     }
 
     /// Appends the first matches in an inclusive range. Returns the last sequence that it has looked
@@ -315,8 +321,9 @@ impl Retained {
             if !self.is_work_queue {
                 acked.clear();
             } else if acked.len() >= interest.prune_at {
-                acked.retain(|sequence| !is_removed(index, *sequence));
+                let removed: Vec<_> = acked.extract_if(.., |it| is_removed(index, *it)).collect();
                 interest.prune_at = 2 * acked.len() + 64;
+                self.unsynced.keep(consumer, &removed);
             }
         }
     }
@@ -414,10 +421,12 @@ impl Retained {
     /// Fills a work queue's batch with acknowledged messages. Returns whether there are any.
     fn collect_acked(&mut self, own: &mut Leading, view: View<'_>, slots: &mut Slots) -> bool {
         own.awaits_page = false;
-        let mut held = view.take_acked(&mut self.orphans, own);
+        let (_, mut held) = view.take_acked(&mut self.orphans, own);
         self.releasing.retain(|id| {
             slots.consumer_mut(*id).is_some_and(|consumer| {
-                held += view.take_acked(&mut consumer.released.acked, own);
+                let (removed, passed) = view.take_acked(&mut consumer.released.acked, own);
+                self.unsynced.keep(consumer, &removed);
+                held += passed;
                 !consumer.released.acked.is_empty()
             })
         });

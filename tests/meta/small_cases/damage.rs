@@ -172,3 +172,42 @@ fn an_only_member_keeps_its_queued_proposals_when_it_steps_down() {
     servers.operate("leader", |it| it.leads(0, GroupId(0))).unwrap();
     assert_eq!(servers.node(0).consumer(GroupId(0)).unwrap().state().delivered.stream.get(), 1);
 }
+
+#[test]
+fn a_work_queue_removes_a_message_again_if_its_log_has_lost_the_removal() {
+    let mut servers = Servers::of_shape(Shape::Assigned, 1);
+    servers.start(0);
+    servers.wait(SECOND * 15);
+    let queue = json!({ "name": "S", "retention": "workqueue" });
+    servers.ask(0, META, api("STREAM.CREATE.S", &queue.to_string()));
+    let config = json!({ "durable_name": "C", "ack_policy": "explicit" });
+    let config = json!({ "stream_name": "S", "config": config });
+    servers.ask(0, META, api("CONSUMER.CREATE.S.C", &config.to_string()));
+    (0..2).for_each(|_| servers.serve().unwrap());
+    let stream = (0, servers.names[&(0, servers.stream(0).unwrap())].clone());
+    let before_ack = servers.writes[&stream].len();
+
+    let consumer = servers.node(0).assigned_consumer(&crate::key("S"), "C").unwrap();
+    let sequence = Sequence::new(1);
+    for request in [
+        Request::Consumer(ConsumerAction::Deliver { sequence }),
+        Request::Consumer(ConsumerAction::Acknowledge { sequence, delivery: sequence }),
+        Request::Snapshot,
+    ] {
+        servers.ask(0, consumer, request);
+        servers.tick();
+    }
+    let stored = |servers: &Servers| servers.messages(0).unwrap().into_keys().collect::<Vec<_>>();
+    assert_eq!(stored(&servers), [2]);
+
+    servers.stop(0);
+    let mut writes = servers.writes.remove(&stream).unwrap();
+    writes.truncate(before_ack);
+    servers.servers[0].disk.perform(Command::EraseGroup(stream.1.clone()));
+    servers.rewrite(0, &stream.1, writes);
+    servers.damaged.insert(stream);
+    servers.start(0);
+    servers.operate("leader", |it| it.stream(0).is_some_and(|id| it.leads(0, id))).unwrap();
+    servers.tick();
+    assert_eq!(stored(&servers), [2]);
+}
