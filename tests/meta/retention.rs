@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use jetwake::consumer::split_snapshot;
 use jetwake::event::Request;
 use jetwake::time::Duration;
 use serde_json::{Value, json};
@@ -343,6 +344,30 @@ fn acks_without_a_stream_leader_survive_snapshots_restarts_and_the_consumer() {
         }
         expect(&mut servers, &[2]);
     }
+}
+
+#[test]
+fn a_work_queue_syncs_its_store_so_that_its_consumer_keeps_few_acks() {
+    let mut servers = Servers::serving(1);
+    configure(&mut servers, "CREATE", "workqueue", 1);
+    servers.listen("_PULL", "");
+    servers.js_consumer("S", "A", json!({}));
+    for _ in 0..17 {
+        (0..1000).for_each(|_| _ = servers.client_queue("s.a", "", "", "x"));
+        servers.wait(Duration::from_millis(10));
+    }
+    let consumer = servers.consumer_group(0, "S", "A").unwrap();
+    let mut kept = Vec::new();
+    for _ in 0..17 {
+        for subject in pull(&mut servers, "A", 1000) {
+            servers.client_queue(&subject, "", "", "+ACK");
+        }
+        servers.wait(Duration::from_millis(50));
+        let snapshot = servers.node(0).consumer(consumer).unwrap().snapshot();
+        kept.push(split_snapshot(&snapshot).unwrap().0.len());
+    }
+    assert!(kept[15] == 16_000 && kept[16] < 1000, "{kept:?}");
+    expect(&mut servers, &[]);
 }
 
 #[test]
