@@ -74,6 +74,11 @@ thread_local! {
     static READ: RefCell<Known<(u64, Rc<AppendEntry>)>> = const { RefCell::new(Known::new()) };
 }
 
+/// Releases the records in this thread's cache.
+pub(crate) fn clear_cache() {
+    READ.set(Known::new());
+}
+
 /// Decodes a record, and digests the fields that must be equal in all its copies.
 pub fn read(record: &Bytes) -> Option<(u64, Rc<AppendEntry>)> {
     READ.with_borrow_mut(|known| known.of(record, decode).cloned())

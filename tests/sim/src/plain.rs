@@ -133,6 +133,11 @@ const SHORT: usize = 256;
 /// The number of cached digests.
 const LONG: usize = 1 << 14;
 
+/// Releases the entries in this thread's cache.
+pub(crate) fn clear_cache() {
+    DIGESTS.set(Known::new());
+}
+
 pub(crate) fn digest(entry: &Bytes) -> u64 {
     if entry.len() <= SHORT {
         return compute_digest(entry);

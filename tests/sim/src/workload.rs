@@ -331,6 +331,9 @@ fn finish(seed: u64, mut cluster: Cluster, mut plan: FaultPlan, options: &Option
     let played = AssertUnwindSafe(|| play(seed, &mut cluster, &mut plan, options, &mut strikes));
     let died = catch_unwind(played).err();
     cluster.count_checked();
+    // Each cached slice would keep its whole buffer alive during the later runs.
+    crate::ledger::clear_cache();
+    crate::plain::clear_cache();
     let mut violations = cluster.violations().to_vec();
     if let Some(panic) = died {
         let at = cluster.now();
