@@ -272,6 +272,8 @@ async fn reloads_in_turn_change_the_tls_and_the_name_of_a_cluster_and_turn_jetst
     let on = conf(&servers, 1, ("market", ""));
     let mut raw = Raw::connect(&servers.address(2), "", "SUB a 1|PING|").await;
     assert_eq!(raw.line().await, "PONG");
+    // A healthy server need not have its routes yet.
+    eventually("the routes", async || servers.get(1, "/varz").await.1["routes"] == 2).await;
     let routes = || servers.log(1).matches("route established").count();
     let routes_before = routes();
     reload(&servers, 1, &on.replace("jetstream: on", "jetstream: off")).await;
