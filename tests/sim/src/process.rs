@@ -50,6 +50,8 @@ pub struct Process {
     pub told_connected: Vec<bool>,
     /// The checkpoints in progress.
     pub makings: BTreeMap<GroupId, Making>,
+    /// The groups that its node has opened, and not closed since.
+    pub(crate) open: BTreeSet<GroupId>,
     spins: u32,
 }
 
@@ -152,6 +154,7 @@ impl Process {
             events: 0,
             told_connected: vec![false; machines],
             makings: BTreeMap::new(),
+            open: BTreeSet::new(),
             spins: 0,
         }
     }

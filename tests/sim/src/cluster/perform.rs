@@ -149,7 +149,10 @@ impl Cluster {
             }
             Command::Checkpoint { group, news } => self.update_checkpoint(machine, group, news),
             Command::Report { group, report } => self.report(machine, group, report),
-            Command::OpenGroup { group, storage, .. } => self.open_group(machine, group, storage),
+            Command::OpenGroup { group, storage, .. } => {
+                self.processes[machine.0].open.insert(group);
+                self.open_group(machine, group, storage);
+            }
             Command::StoreGenerations(record) => {
                 let at = now + self.disks[machine.0].takes(|conditions| &conditions.sync);
                 let incarnation = self.incarnations[machine.0];
@@ -169,8 +172,17 @@ impl Cluster {
                 self.note_corrupt_records(machine);
                 self.begin_reopening(machine, group);
             }
-            Command::CloseGroup(group) => self.close_group(machine, group),
-            Command::EraseGroup(name) => self.erase_group(machine, &name),
+            Command::CloseGroup(group) => {
+                self.processes[machine.0].open.remove(&group);
+                self.close_group(machine, group);
+            }
+            Command::EraseGroup(name) => {
+                let open = &self.processes[machine.0].open;
+                if self.numbers.find(&name).is_some_and(|group| open.contains(&group)) {
+                    self.violate(CONTRACT, format!("{machine} erases {name}, which is open"));
+                }
+                self.erase_group(machine, &name);
+            }
             other => panic!("the simulator does not support the command {other:?}"),
         }
     }
