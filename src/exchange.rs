@@ -11,7 +11,7 @@
 //! The node delivers all messages before its driver has polled the last command, which bounds their number.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -33,6 +33,7 @@ use crate::internal::fitness::Fitness;
 use crate::internal::outdated::Outdated;
 use crate::options::{ConfiguredStream, ServerOptions};
 use crate::raft::Members;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::subject::Subject;
 use crate::time::{Duration, Time};
 use crate::wire::control::recovery::StuckList;
@@ -170,16 +171,16 @@ pub(crate) struct Reassignment {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Openings {
     /// The initial members of those that are new to this server's disk.
-    pub(crate) founders: BTreeMap<String, Option<Vec<PeerId>>>,
+    pub(crate) founders: SortedMap<String, Option<Vec<PeerId>>>,
     /// Those that must not serve before their [`ToShard::Release`].
-    pub(crate) held: BTreeSet<String>,
+    pub(crate) held: SortedSet<String>,
     pub(crate) late: Option<LateDeletions>,
 }
 
 /// The groups that a batch deletes on a server that was cut off.
 #[derive(Clone, Debug)]
 pub(crate) struct LateDeletions {
-    pub(crate) groups: BTreeSet<String>,
+    pub(crate) groups: SortedSet<String>,
     /// The last time at which the server is known to have lacked no deletion.
     pub(crate) informed: Time,
 }

@@ -230,4 +230,4 @@ pub use crate::{
 #[doc(hidden)]
 pub use internal::filter_tree::FilterTree;
 #[doc(hidden)]
-pub use internal::{budget, context, outbox, pace, random, usage};
+pub use internal::{budget, context, outbox, pace, random, sorted, usage};

@@ -30,7 +30,7 @@ mod buffered;
 mod log;
 mod store;
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -41,6 +41,7 @@ use crate::command::{Command, LogChange, PageOperation, StoreChange};
 use crate::config::Config;
 use crate::event::{Damage, Event, Failure, Opened, RecoveryStatus, SnapshotFound, StoreMark};
 use crate::ids::{GroupId, GroupName, LoadId, StoreId, WriteId};
+use crate::sorted::SortedMap;
 
 #[doc(hidden)]
 pub use buffered::{Buffered, Contents};
@@ -55,14 +56,14 @@ pub use store::Store;
 #[derive(Clone, Debug, Default)]
 pub struct MemoryDisk {
     buffered: bool,
-    groups: BTreeMap<GroupName, GroupData>,
-    open: BTreeMap<GroupId, GroupName>,
+    groups: SortedMap<GroupName, GroupData>,
+    open: SortedMap<GroupId, GroupName>,
     /// The group of each unsynced log write, in order.
     unsynced: Vec<GroupName>,
     /// The last log write that is not reported yet.
     unreported: Option<WriteId>,
     events: VecDeque<Event>,
-    pages: BTreeMap<(GroupId, u64), Bytes>,
+    pages: SortedMap<(GroupId, u64), Bytes>,
     generations: Bytes,
 }
 

@@ -29,7 +29,6 @@ mod rig;
 mod setup;
 mod validate_config;
 
-use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::string::ToString;
 
@@ -41,6 +40,7 @@ use crate::exchange::PeerMessage;
 use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::ids::GroupId;
+use crate::internal::opaque_box::OpaqueBox;
 use crate::pool::{Inline, Pool};
 use crate::time::Time;
 use crate::wake::earliest;
@@ -57,7 +57,7 @@ pub use setup::Setup;
 /// contract.
 #[derive(Debug)]
 pub struct Node {
-    coordinator: Box<Coordinator>,
+    coordinator: OpaqueBox<Coordinator>,
     pool: Pool,
     /// The commands from before the end of the coordinator's last step.
     commands: VecDeque<Command>,
@@ -83,7 +83,7 @@ impl Node {
     /// [`ConfigError`] names the first invalid field.
     pub fn new(config: Config) -> Result<Self, ConfigError> {
         validate_config::check(&config)?;
-        let coordinator = Box::new(Coordinator::new(config.clone()));
+        let coordinator = OpaqueBox::new(Coordinator::new(config.clone()));
         let mut node = Self { coordinator, pool: Pool::new(config), commands: VecDeque::new() };
         node.exchange();
         Ok(node)

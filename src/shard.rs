@@ -17,6 +17,7 @@ use crate::groups::recovery::{self, Superseded, Tickets};
 use crate::groups::siblings::{Siblings, pass_on};
 use crate::groups::view::View;
 use crate::groups::{Groups, liveness};
+use crate::internal::opaque_box::OpaqueBox;
 use crate::jetstream::Accounts;
 use crate::relay::Relay;
 use crate::time::Time;
@@ -26,7 +27,7 @@ use crate::wire::control::Channel;
 #[derive(Debug)]
 pub(crate) struct Shard {
     pub(crate) groups: Groups,
-    pub(crate) jetstream: Accounts,
+    pub(crate) jetstream: OpaqueBox<Accounts>,
     pub(crate) relay: Option<Relay>,
     handover: Handover,
 }
@@ -34,7 +35,7 @@ pub(crate) struct Shard {
 impl Shard {
     pub(crate) fn new(config: Config, siblings: Siblings) -> Self {
         let (groups, handover) = (Groups::new(config, Some(siblings)), Handover::default());
-        Self { groups, jetstream: Accounts::new(), relay: None, handover }
+        Self { groups, jetstream: OpaqueBox::new(Accounts::new()), relay: None, handover }
     }
 
     /// Handles an event of the driver, other than a peer's message. It takes the event's contents in

@@ -12,6 +12,8 @@ const LAYERS: &[&str] = &[
     "time",
     "wake",
     "random",
+    "sorted",
+    "opaque_box",
     "subject",
     "subject_transform",
     "limits",

@@ -5,7 +5,6 @@
 //! messages themselves. An earlier release sends them at once.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -15,6 +14,7 @@ use bytes::Bytes;
 use crate::event::{Event, StoredMessage};
 use crate::ids::{Index, LoadId, Sequence};
 use crate::internal::resend::Part;
+use crate::sorted::SortedMap;
 use crate::stream::catchup::response::{Arrival, Break, Obstacle, Response, Route, is_end};
 use crate::stream::contents::Contents;
 use crate::stream::repair::incomplete::Counters;
@@ -83,7 +83,7 @@ struct Piece {
     first: Sequence,
     last: Sequence,
     digest: RangeDigest,
-    messages: BTreeMap<Sequence, RangeDigest>,
+    messages: SortedMap<Sequence, RangeDigest>,
     /// Whether the server's digest has differed.
     is_disputed: bool,
 }

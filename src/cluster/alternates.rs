@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use super::assignments::Assignments;
+use crate::sorted::sort_by_key;
 use crate::wire::{ClientInfo, StreamAlternate};
 
 /// Returns the named stream and its mirrors: those in the client's cluster first, then in the order
@@ -42,6 +43,6 @@ pub fn stream_alternates(
     if found.len() < 2 {
         return Vec::new();
     }
-    found.sort_by_key(|one| Reverse(weight(&one.cluster)));
+    sort_by_key(&mut found, |one| Reverse(weight(&one.cluster)));
     found
 }

@@ -10,7 +10,6 @@
 
 pub(crate) mod delta;
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -19,6 +18,7 @@ use core::ops::Bound;
 
 use super::stream_index::StreamIndex;
 use crate::ids::PeerId;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::wire::{
     ClientInfo, ConsumerAssignment, LetGo, MetaSnapshot, MetaStream, RaftGroup, StreamAssignment,
 };
@@ -52,7 +52,7 @@ pub struct Assigned {
     /// The stream's configuration and group.
     pub assignment: StreamAssignment,
     /// Its consumers by name.
-    consumers: BTreeMap<String, Arc<AssignedConsumer>>,
+    consumers: SortedMap<String, Arc<AssignedConsumer>>,
     offline: Option<String>,
     /// The stream's size in a snapshot, in bytes, excluding its consumers.
     pub(super) bytes: usize,
@@ -142,9 +142,9 @@ impl Change {
 /// Memory is proportional to the assignments; each change is O(log n) in their number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Assignments {
-    streams: BTreeMap<StreamKey, Arc<Assigned>>,
+    streams: SortedMap<StreamKey, Arc<Assigned>>,
     /// The number of assignments that use each group name: one, unless a name was reused.
-    groups: BTreeMap<String, usize>,
+    groups: SortedMap<String, usize>,
     /// The total size of the assignments in a snapshot, in bytes.
     bytes: usize,
     index: StreamIndex,
@@ -411,7 +411,7 @@ impl Assignments {
 }
 
 /// Indexes a snapshot's streams by account and name. Of two duplicates, the later wins.
-pub(super) fn keyed(snapshot: MetaSnapshot) -> BTreeMap<StreamKey, MetaStream> {
+pub(super) fn keyed(snapshot: MetaSnapshot) -> SortedMap<StreamKey, MetaStream> {
     let key = |stream: MetaStream| (StreamKey::of_stream(&stream.stream), stream);
     snapshot.streams.into_iter().map(key).collect()
 }
@@ -422,7 +422,7 @@ pub(super) fn name_and_group(consumer: &ConsumerAssignment) -> (&str, &str) {
 }
 
 /// The identities of a stream's consumers in a snapshot.
-pub(super) fn names_and_groups(consumers: &[ConsumerAssignment]) -> BTreeSet<(&str, &str)> {
+pub(super) fn names_and_groups(consumers: &[ConsumerAssignment]) -> SortedSet<(&str, &str)> {
     consumers.iter().map(name_and_group).collect()
 }
 
@@ -454,7 +454,7 @@ fn replace_stream(assignment: StreamAssignment, before: Option<Assigned>) -> Ass
             let same = before.assignment.created == assignment.created;
             (before.consumers, before.offline.filter(|_| same))
         }
-        None => (BTreeMap::new(), None),
+        None => (SortedMap::new(), None),
     };
     let reason = assignment.unsupported.as_ref().map(|why| why.reason.clone());
     let bytes = assignment.len_in_snapshot();

@@ -10,12 +10,12 @@
 //! Upstream: `initializing` in `server/raft.go`. nats-server treats every group that it does not
 //! find on disk as new.
 
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::meta::Meta;
 use crate::ids::{Index, PeerId};
+use crate::sorted::SortedMap;
 use crate::wire::{MetaOp, MetaSnapshot, RaftGroup};
 
 /// The groups named by the meta log since groups were last opened.
@@ -24,7 +24,7 @@ pub(super) struct NewGroups {
     /// The last meta log record that this disk may have lost; `None` while unknown.
     lost_through: Option<Index>,
     /// The initial members of each group; `None` if the group may have been on this disk.
-    initial_members: BTreeMap<String, Option<Vec<PeerId>>>,
+    initial_members: SortedMap<String, Option<Vec<PeerId>>>,
 }
 
 impl NewGroups {
@@ -49,7 +49,7 @@ impl Meta {
     }
 
     /// The [`founders`](Self::founders) of all groups.
-    pub(crate) fn all_founders(&self) -> BTreeMap<String, Option<Vec<PeerId>>> {
+    pub(crate) fn all_founders(&self) -> SortedMap<String, Option<Vec<PeerId>>> {
         self.new_groups.initial_members.clone()
     }
 

@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 use super::servers::Servers;
 use crate::ids::PeerId;
 use crate::random::Random;
+use crate::sorted::sort_by_key;
 use crate::wire::{
     ConsumerAssignment, ConsumerConfig, RaftGroup, RetentionPolicy, StorageType, StreamAssignment,
     StreamConfig,
@@ -77,7 +78,7 @@ pub fn create_group_for_consumer(
             return None;
         }
         random.shuffle(&mut online);
-        online.sort_by_key(|peer| servers.rank(peer));
+        sort_by_key(&mut online, |peer| servers.rank(peer));
         online.truncate(replicas);
         online
     } else {

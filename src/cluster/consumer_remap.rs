@@ -7,7 +7,6 @@
 //! Upstream: the end of `jsClusteredStreamUpdateRequest` in `server/jetstream_cluster.go`, which
 //! proposes the remaps once, right after the stream update.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -19,6 +18,7 @@ use super::proposal::Decided;
 use crate::ids::PeerId;
 use crate::raft::Members;
 use crate::random::Random;
+use crate::sorted::{SortedMap, SortedSet, sort_by_key};
 use crate::wire::control::Unfit;
 use crate::wire::{ConsumerAssignment, ConsumerChange, RaftGroup, StreamAssignment};
 
@@ -30,11 +30,11 @@ const MAX_INFLIGHT_REMAPS: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct RemapQueue {
     /// Changed streams, each with the consumer name at which to resume the scan.
-    streams: BTreeMap<StreamKey, String>,
+    streams: SortedMap<StreamKey, String>,
     /// Consumers whose own assignment changed.
-    consumers: BTreeSet<(StreamKey, String)>,
+    consumers: SortedSet<(StreamKey, String)>,
     /// The servers that have left the meta group, and that streams still name.
-    departed: BTreeSet<PeerId>,
+    departed: SortedSet<PeerId>,
 }
 
 impl RemapQueue {
@@ -77,8 +77,8 @@ impl RemapQueue {
 fn remap(
     consumer: &ConsumerAssignment,
     stream: &StreamAssignment,
-    unfit: &BTreeMap<PeerId, Unfit>,
-    departed: &BTreeSet<PeerId>,
+    unfit: &SortedMap<PeerId, Unfit>,
+    departed: &SortedSet<PeerId>,
     random: &mut Random,
 ) -> Option<ConsumerAssignment> {
     let mut config = consumer.config.clone();
@@ -105,7 +105,7 @@ fn remap(
     let mut more = of_stream.to_vec();
     more.retain(|peer| !stay.contains(peer));
     random.shuffle(&mut more);
-    more.sort_by_key(|peer| unfit.get(peer));
+    sort_by_key(&mut more, |peer| unfit.get(peer));
     ordered.extend(more.into_iter().take(count - stay.len()));
     ordered.append(&mut stay);
     // A stream may have fewer servers than its configured replica count.

@@ -6,19 +6,20 @@
 //! Upstream: `trackInflightStreamProposal`, `trackInflightConsumerProposal` and their readers in
 //! `server/jetstream_cluster.go`.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::string::{String, ToString};
 
 use super::assignments::{Assignments, StreamKey};
 use crate::internal::filter_tree::any_collide;
+use crate::sorted::SortedMap;
 use crate::wire::{ConsumerAssignment, StreamAssignment};
 
 /// Proposals in flight.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inflight {
-    streams: BTreeMap<StreamKey, Proposed<StreamAssignment>>,
+    streams: SortedMap<StreamKey, Proposed<StreamAssignment>>,
     /// Consumer proposals, by stream and consumer name.
-    consumers: BTreeMap<StreamKey, BTreeMap<String, Proposed<ConsumerAssignment>>>,
+    consumers: SortedMap<StreamKey, SortedMap<String, Proposed<ConsumerAssignment>>>,
     /// The asset of each proposal and its size in a snapshot in bytes, in proposal order.
     order: VecDeque<(Asset, usize)>,
     /// The number of proposals applied before the first one in `order`.
@@ -194,7 +195,7 @@ impl<'a> Foresight<'a> {
         key: &StreamKey,
     ) -> impl Iterator<Item = &'a ConsumerAssignment> + use<'a> {
         let of_stream = self.inflight.consumers.get(key);
-        let proposed = of_stream.into_iter().flat_map(BTreeMap::values);
+        let proposed = of_stream.into_iter().flat_map(SortedMap::values);
         let removed = self.inflight.removes(key);
         let applied = self.assignments.stream(key).filter(|_| !removed).into_iter();
         let applied = applied.flat_map(|stream| stream.consumers());

@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 use super::servers::Servers;
 use crate::ids::PeerId;
 use crate::raft::{PeerStatus, Status};
+use crate::sorted::sort_by;
 use crate::stream::catchup::peers::CatchupPeers;
 use crate::time::{Duration, Time};
 use crate::wire::{ClusterInfo, GoTime, PeerInfo, RaftGroup};
@@ -44,7 +45,7 @@ pub fn cluster_info(view: View<'_>) -> ClusterInfo {
         Some(_) => view.status.peers.iter().map(|peer| peer_info(view, peer)).collect(),
         None => view.status.members.iter().map(|peer| leaderless_info(view, *peer)).collect(),
     };
-    replicas.sort_by(|a, b| a.name.cmp(&b.name));
+    sort_by(&mut replicas, |a, b| a.name.cmp(&b.name));
     let name = |peer: PeerId| view.names.get(&peer).cloned().unwrap_or_else(|| peer.to_string());
     ClusterInfo {
         name: view.cluster.into(),
@@ -123,7 +124,7 @@ pub(crate) fn add_joining(
             info.replicas.push(PeerInfo { name, peer: Some(*peer), ..PeerInfo::default() });
         }
     }
-    info.replicas.sort_by(|a, b| a.name.cmp(&b.name));
+    sort_by(&mut info.replicas, |a, b| a.name.cmp(&b.name));
 }
 
 /// Describes a group from its assignment and the server names alone.
@@ -137,7 +138,7 @@ pub fn assigned_cluster_info<'a>(
         ..PeerInfo::default()
     };
     let mut replicas: Vec<_> = group.peers.iter().map(replica).collect();
-    replicas.sort_by(|a, b| a.name.cmp(&b.name));
+    sort_by(&mut replicas, |a, b| a.name.cmp(&b.name));
     ClusterInfo {
         name: group.cluster.clone(),
         raft_group: group.name.clone(),

@@ -30,6 +30,7 @@ use super::snapshot_steps::SnapshotSteps;
 use crate::config::MetaConfig;
 use crate::ids::{ByteCount, Index, PeerId};
 use crate::limits::Limits;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::stream::check_assigned;
 use crate::time::Time;
 use crate::wire::control::{EntryId, Unfit};
@@ -69,7 +70,7 @@ pub struct Meta {
     was_current: bool,
     /// This server's groups according to the log and snapshot on disk, kept until it is known which
     /// of them were removed. The previous run may have left data for any of them.
-    pub(super) groups_on_disk: BTreeSet<String>,
+    pub(super) groups_on_disk: SortedSet<String>,
     /// Tracks which of the groups to be opened are new to this server's disk.
     pub(super) new_groups: NewGroups,
     /// The last record found on disk at startup.
@@ -83,7 +84,7 @@ pub struct Meta {
     names: BTreeMap<PeerId, String>,
     reported: Servers,
     /// The unfit servers in this node's view.
-    pub(crate) unfit: BTreeMap<PeerId, Unfit>,
+    pub(crate) unfit: SortedMap<PeerId, Unfit>,
     pub(crate) deletions: Deletions,
     /// Consumers that may need remapping; `None` unless this node is the leader.
     pub(super) remap_queue: Option<RemapQueue>,
@@ -146,7 +147,7 @@ impl Meta {
             replay: None,
             has_gap: false,
             was_current: false,
-            groups_on_disk: BTreeSet::new(),
+            groups_on_disk: SortedSet::new(),
             new_groups: NewGroups::default(),
             last_on_disk: Index::ZERO,
             inflight: Inflight::default(),
@@ -154,7 +155,7 @@ impl Meta {
             client_requests: 0,
             names: BTreeMap::new(),
             reported: Servers::default(),
-            unfit: BTreeMap::new(),
+            unfit: SortedMap::new(),
             deletions: Deletions::default(),
             remap_queue: None,
             lost_updates: Vec::new(),
@@ -248,7 +249,7 @@ impl Meta {
         let known = current || self.replay.is_none() && self.applied >= self.last_on_disk;
         if known && !self.groups_on_disk.is_empty() {
             let gone = core::mem::take(&mut self.groups_on_disk).into_iter();
-            let now: BTreeSet<&str> = self.own_groups().collect();
+            let now: SortedSet<&str> = self.own_groups().collect();
             let gone: Vec<_> = gone.filter(|name| !now.contains(name.as_str())).collect();
             self.changes.gone.extend(gone);
         }
@@ -268,9 +269,9 @@ impl Meta {
     pub fn take_changes(&mut self) -> Option<Changes> {
         // If two assignments share a group name, removing one does not remove the group.
         if self.changes.gone.iter().any(|name| self.assignments.has_group(name)) {
-            let gone: BTreeSet<&str> = self.changes.gone.iter().map(String::as_str).collect();
+            let gone: SortedSet<&str> = self.changes.gone.iter().map(String::as_str).collect();
             let reused = self.own_groups().filter(|name| gone.contains(name));
-            let reused: BTreeSet<String> = reused.map(String::from).collect();
+            let reused: SortedSet<String> = reused.map(String::from).collect();
             self.changes.gone.retain(|name| !reused.contains(name));
         }
         let changes =
@@ -353,7 +354,7 @@ impl Meta {
         let before: Vec<String> = self.own_groups().map(String::from).collect();
         let old = self.streams_of(&snapshot);
         let changes = self.assignments.install(snapshot);
-        let now: BTreeSet<&str> = self.own_groups().collect();
+        let now: SortedSet<&str> = self.own_groups().collect();
         let gone = before.into_iter().filter(|name| !now.contains(name.as_str()));
         let gone: Vec<_> = gone.collect();
         self.changes.gone.extend(gone);
@@ -520,7 +521,7 @@ impl Meta {
     }
 
     /// The current assignments of the streams that appear in a snapshot.
-    fn streams_of(&self, snapshot: &MetaSnapshot) -> BTreeMap<StreamKey, StreamAssignment> {
+    fn streams_of(&self, snapshot: &MetaSnapshot) -> SortedMap<StreamKey, StreamAssignment> {
         let now = |stream: &MetaStream| {
             let key = StreamKey::of_stream(&stream.stream);
             let existing = self.assignments.stream(&key)?;
@@ -650,7 +651,7 @@ fn was_resized(before: &RaftGroup, after: &RaftGroup) -> bool {
 }
 
 /// The groups in a snapshot that a server hosts, or may still hold a replica of.
-fn own_groups_of(snapshot: &MetaSnapshot, me: PeerId) -> BTreeSet<String> {
+fn own_groups_of(snapshot: &MetaSnapshot, me: PeerId) -> SortedSet<String> {
     let groups = snapshot.streams.iter().flat_map(|stream| {
         let consumers = stream.consumers.iter().map(|consumer| &consumer.group);
         consumers.chain([&stream.stream.group])

@@ -6,7 +6,6 @@
 //!
 //! Upstream: `selectPeerGroup` and `setPreferred` in `server/jetstream_cluster.go`.
 
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -17,6 +16,7 @@ use super::assignments::Assignments;
 use super::servers::{Rank, Server, Servers};
 use crate::ids::PeerId;
 use crate::random::Random;
+use crate::sorted::{SortedSet, sort_by_key};
 use crate::wire::{StorageType, StreamConfig};
 
 /// The tag that excludes a server from placement.
@@ -69,8 +69,8 @@ pub struct NoPlace {
     not_unique: bool,
     other: bool,
     no_members: bool,
-    tags_missing: BTreeSet<String>,
-    tags_excluded: BTreeSet<String>,
+    tags_missing: SortedSet<String>,
+    tags_excluded: SortedSet<String>,
 }
 
 impl fmt::Display for NoPlace {
@@ -136,9 +136,9 @@ pub fn select_peers(
         why.offline |= !why.no_members && !too_few;
         return Err(why);
     }
-    candidates.sort_by_key(|one| (one.rank, Reverse(one.available), one.streams));
+    sort_by_key(&mut candidates, |one| (one.rank, Reverse(one.available), one.streams));
     if wanted.config.num_replicas > 1 {
-        candidates.sort_by_key(|one| (one.rank, one.replicated));
+        sort_by_key(&mut candidates, |one| (one.rank, one.replicated));
     }
     let chosen = candidates.iter().take(missing).map(|one| one.peer);
     Ok(wanted.existing.iter().copied().chain(chosen).collect())
@@ -154,7 +154,7 @@ fn candidates(
     // A placement that names the unique tag explicitly overrides the uniqueness rule.
     let named = |tag: &String| tag.trim_start_matches('!').starts_with(field.unique_tag);
     let unique = if tags.iter().any(named) { "" } else { field.unique_tag };
-    let mut taken: BTreeSet<&str> = wanted
+    let mut taken: SortedSet<&str> = wanted
         .existing
         .iter()
         .skip(wanted.replaced)
@@ -169,7 +169,7 @@ fn candidates(
     let mut members = field.members.to_vec();
     random.shuffle(&mut members);
     // The first server with a unique tag takes it.
-    members.sort_by_key(|peer| field.servers.rank(peer));
+    sort_by_key(&mut members, |peer| field.servers.rank(peer));
     let mut found = Vec::new();
     for peer in members {
         let Some(server) = field.servers.get(&peer) else {

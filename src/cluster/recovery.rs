@@ -7,7 +7,6 @@
 //! Upstream: `recoveryUpdates` and `collectStreamAndConsumerChanges` in
 //! `server/jetstream_cluster.go`.
 
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -15,17 +14,18 @@ use super::assignments::{
     Assignments, Change, StreamKey, keyed, name_and_group, names_and_groups, resize,
 };
 use crate::ids::PeerId;
+use crate::sorted::SortedMap;
 use crate::wire::{ConsumerAssignment, MetaOp, MetaSnapshot, RaftGroup, StreamAssignment};
 
-type Consumers = BTreeMap<StreamKey, BTreeMap<String, ConsumerAssignment>>;
+type Consumers = SortedMap<StreamKey, SortedMap<String, ConsumerAssignment>>;
 
 /// Staged operations of the meta group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovery {
-    removed_streams: BTreeMap<StreamKey, StreamAssignment>,
+    removed_streams: SortedMap<StreamKey, StreamAssignment>,
     removed_consumers: Consumers,
-    added_streams: BTreeMap<StreamKey, StreamAssignment>,
-    updated_streams: BTreeMap<StreamKey, StreamAssignment>,
+    added_streams: SortedMap<StreamKey, StreamAssignment>,
+    updated_streams: SortedMap<StreamKey, StreamAssignment>,
     updated_consumers: Consumers,
 }
 
@@ -138,7 +138,7 @@ impl Recovery {
     /// stream updates, consumer assignments.
     pub fn finish(self, assignments: &mut Assignments) -> Vec<Change> {
         let mut changes = Vec::new();
-        for consumer in self.removed_consumers.into_values().flat_map(BTreeMap::into_values) {
+        for consumer in self.removed_consumers.into_values().flat_map(SortedMap::into_values) {
             changes.extend(assignments.remove_consumer(&consumer));
         }
         for key in self.removed_streams.into_keys() {
@@ -150,7 +150,7 @@ impl Recovery {
         for stream in self.updated_streams.into_values() {
             changes.extend(assignments.update_stream(stream));
         }
-        for consumer in self.updated_consumers.into_values().flat_map(BTreeMap::into_values) {
+        for consumer in self.updated_consumers.into_values().flat_map(SortedMap::into_values) {
             changes.extend(assignments.assign_consumer(consumer));
         }
         changes
@@ -173,12 +173,12 @@ impl Recovery {
 
     /// Consumers of a stream to be removed.
     pub fn removed_consumers(&self, key: &StreamKey) -> impl Iterator<Item = &ConsumerAssignment> {
-        self.removed_consumers.get(key).into_iter().flat_map(BTreeMap::values)
+        self.removed_consumers.get(key).into_iter().flat_map(SortedMap::values)
     }
 
     /// Consumers of a stream to be created or updated.
     pub fn updated_consumers(&self, key: &StreamKey) -> impl Iterator<Item = &ConsumerAssignment> {
-        self.updated_consumers.get(key).into_iter().flat_map(BTreeMap::values)
+        self.updated_consumers.get(key).into_iter().flat_map(SortedMap::values)
     }
 }
 

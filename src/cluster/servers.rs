@@ -2,13 +2,14 @@
 //!
 //! Upstream: `nodeInfo` in `server/jetstream_cluster.go` and `nodeToInfo` in `server/server.go`.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use core::cmp::Reverse;
 
 pub use crate::event::{Resources, Server};
 use crate::ids::{ByteCount, PeerId};
+use crate::sorted::{SortedMap, sort_by_key};
 use crate::wire::StorageType;
 use crate::wire::control::Unfit;
 
@@ -36,10 +37,10 @@ pub(crate) struct Rank {
 /// The servers of a cluster by id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Servers {
-    known: BTreeMap<PeerId, Server>,
+    known: SortedMap<PeerId, Server>,
     /// Servers that have not yet had time to respond to a newly elected leader.
     pub(super) awaited: BTreeSet<PeerId>,
-    unfit: BTreeMap<PeerId, Unfit>,
+    unfit: SortedMap<PeerId, Unfit>,
 }
 
 impl Servers {
@@ -57,7 +58,7 @@ impl Servers {
     }
 
     /// Sets the unfit servers. Those that have stopped or receive nothing are lost.
-    pub(super) fn set_unfit(&mut self, unfit: BTreeMap<PeerId, Unfit>) {
+    pub(super) fn set_unfit(&mut self, unfit: SortedMap<PeerId, Unfit>) {
         for (peer, _) in unfit.iter().filter(|(_, why)| **why >= Unfit::Deaf) {
             self.set_offline(*peer, true);
             self.awaited.remove(peer);
@@ -76,7 +77,7 @@ impl Servers {
 
     /// Moves the servers that a smaller group keeps to the end: the fittest, and among them the leader.
     pub(crate) fn sort_to_keep(&self, peers: &mut [PeerId], leader: Option<PeerId>) {
-        peers.sort_by_key(|peer| {
+        sort_by_key(peers, |peer| {
             Reverse(Rank { follows: Some(*peer) != leader, ..self.rank(peer) })
         });
     }

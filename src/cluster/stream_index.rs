@@ -1,7 +1,6 @@
 //! Indexes of the assigned streams, so that the meta leader decides on a new one without scanning
 //! all others.
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -9,14 +8,15 @@ use alloc::vec::Vec;
 use super::assignments::{Assigned, StreamKey};
 use crate::ids::PeerId;
 use crate::internal::filter_tree::FilterTree;
+use crate::sorted::SortedMap;
 
 /// The subjects of each account's streams, and the load of each server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct StreamIndex {
     /// The names of the streams that capture each subject, in order, by account.
-    subjects: BTreeMap<String, FilterTree<Vec<String>>>,
+    subjects: SortedMap<String, FilterTree<Vec<String>>>,
     /// The number of each server's streams that are not offline, and of the replicated among them.
-    load: BTreeMap<PeerId, (u64, u64)>,
+    load: SortedMap<PeerId, (u64, u64)>,
     /// The sum of [`digest`] over all streams.
     pub(super) digest: u64,
 }

@@ -4,7 +4,6 @@
 //! exhausted message. Retention, snapshots and backups therefore keep both without knowing them.
 //! The stream's ack floor never passes a deferred message.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -12,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::steps::{self, Rules, StepError};
 use crate::ids::Sequence;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::wire::{AckPolicy, ConsumerOp, ConsumerState, Fault, Pending, WireError};
 
 /// The first byte of a snapshot that starts with this state.
@@ -51,21 +51,21 @@ pub(crate) struct Extensions {
     /// also increase when a consumer starts over.
     pub(crate) last_letter: u64,
     /// The letters that are not known to be stored, by number.
-    pub(crate) letters: BTreeMap<u64, Letter>,
+    pub(crate) letters: SortedMap<u64, Letter>,
     #[serde(skip)]
-    numbers: BTreeMap<Sequence, u64>,
+    numbers: SortedMap<Sequence, u64>,
     /// The letters whose numbers the target has skipped, by message.
     #[serde(skip)]
-    pub(crate) parked: BTreeMap<Sequence, Letter>,
+    pub(crate) parked: SortedMap<Sequence, Letter>,
     /// The number of letters that were given up.
     #[serde(skip)]
     pub(crate) dropped: u64,
     /// The reservations beyond the last delivery.
     #[serde(skip)]
-    pub(crate) reserved: BTreeSet<Reservation>,
+    pub(crate) reserved: SortedSet<Reservation>,
     /// The keys of the pending messages that the stream has removed.
     #[serde(skip)]
-    pub(crate) kept_keys: BTreeMap<Sequence, u64>,
+    pub(crate) kept_keys: SortedMap<Sequence, u64>,
 }
 
 impl ConsumerState {

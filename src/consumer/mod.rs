@@ -18,13 +18,13 @@ mod live;
 mod released;
 mod steps;
 
-use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 use core::ops::RangeInclusive;
 
 use bytes::Bytes;
 
 use crate::ids::Index;
+use crate::sorted::SortedSet;
 use crate::time::Time;
 use crate::wire::{AckPolicy, ConsumerConfig, ConsumerOp, ConsumerState, DeliverPolicy, WireError};
 
@@ -63,7 +63,7 @@ pub struct Consumer {
     /// The number of changes to the configuration.
     revision: u64,
     /// The inboxes on which clients may be waiting for the leader. Snapshots omit them.
-    inboxes: BTreeSet<Bytes>,
+    inboxes: SortedSet<Bytes>,
     /// Set while this replica delivers to clients.
     pub(crate) live: Option<LiveInfo>,
     pub(crate) backlog: Backlog,
@@ -109,7 +109,7 @@ impl Consumer {
             leadership: None,
             started: false,
             revision: 0,
-            inboxes: BTreeSet::new(),
+            inboxes: SortedSet::new(),
             live: None,
             backlog: Backlog::default(),
             activity: Activity::default(),
@@ -144,7 +144,7 @@ impl Consumer {
     }
 
     /// The inboxes on which clients may be waiting for the leader.
-    pub(crate) const fn inboxes(&self) -> &BTreeSet<Bytes> {
+    pub(crate) const fn inboxes(&self) -> &SortedSet<Bytes> {
         &self.inboxes
     }
 

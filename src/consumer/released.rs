@@ -5,13 +5,13 @@
 //! acknowledged messages until the stream's store has synced their removal, and its snapshots carry
 //! the list.
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
 use super::Consumer;
 use crate::ids::{Sequence, StoreId};
+use crate::sorted::SortedSet;
 use crate::wire::{AckPolicy, ConsumerOp, DeliverPolicy, Fault, RetentionPolicy, WireError};
 
 /// The first byte of a snapshot that lists acknowledged messages before the state.
@@ -25,7 +25,7 @@ pub(crate) struct Released {
     /// Whether the consumer has a stream, whose removals bound the exhausted messages.
     has_stream: bool,
     /// Acknowledged messages.
-    pub(crate) acked: BTreeSet<Sequence>,
+    pub(crate) acked: SortedSet<Sequence>,
     /// In a work queue, the acknowledged messages that the stream has removed, each with the change
     /// that its store has yet to sync.
     pub(crate) removed: Vec<(StoreId, Sequence)>,
@@ -66,7 +66,7 @@ impl Released {
             return state;
         }
         let removed = self.removed.iter().map(|(_, sequence)| sequence);
-        let acked: BTreeSet<_> = removed.chain(&self.acked).collect();
+        let acked: SortedSet<_> = removed.chain(&self.acked).collect();
         let mut previous = Sequence::ZERO;
         let distance = |next: &Sequence| next.since(core::mem::replace(&mut previous, *next));
         let list = (WITH_ACKED, acked.into_iter().map(distance).collect::<Vec<u64>>());

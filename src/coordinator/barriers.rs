@@ -3,7 +3,6 @@
 //! The node asks the meta leader, which confirms its leadership as for a linearizable read and
 //! responds with its applied index. The barrier is passed once the node has applied that index.
 
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -12,6 +11,7 @@ use crate::exchange::ToShard;
 use crate::groups::meta_host::MetaHost;
 use crate::ids::{Index, PeerId};
 use crate::raft::ReadIndex;
+use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wire::control::{Control, MetaRead};
 
@@ -24,7 +24,7 @@ pub(super) struct Barriers {
     waiting: Vec<String>,
     request: Option<Request>,
     /// On the meta leader, each peer's latest request until the leadership is confirmed.
-    serving: BTreeMap<PeerId, (u64, ReadIndex)>,
+    serving: SortedMap<PeerId, (u64, ReadIndex)>,
 }
 
 #[derive(Debug)]

@@ -1,6 +1,5 @@
 //! Sends the shard the changes to the assignments, and the state of the meta group.
 
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 
@@ -14,6 +13,7 @@ use crate::groups::group::Group;
 use crate::groups::meta_host::{MetaHost, is_outside};
 use crate::raft::Health;
 use crate::recovery::Incarnation;
+use crate::sorted::SortedSet;
 use crate::wire::RetentionPolicy;
 use crate::wire::control::Channel;
 
@@ -21,7 +21,7 @@ use crate::wire::control::Channel;
 pub(super) struct Feed {
     /// Streams that conflict with this server's settings, held back until their assignment is
     /// confirmed. A later entry may delete or update them.
-    conflicting: BTreeSet<StreamKey>,
+    conflicting: SortedSet<StreamKey>,
     /// Whether this server has been a member of the meta group.
     was_member: bool,
     /// The health in the last view. It can change without a step.
@@ -37,7 +37,7 @@ impl Feed {
             groups: changes.gone.iter().cloned().collect(),
             informed,
         });
-        let mut openings = Openings { founders: meta.all_founders(), held: BTreeSet::new(), late };
+        let mut openings = Openings { founders: meta.all_founders(), held: SortedSet::new(), late };
         let mut needs_barriers = false;
         for change in &changes.changes {
             if let Change::StreamAssigned(key) | Change::StreamUpdated(key) = change

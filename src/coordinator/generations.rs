@@ -9,7 +9,7 @@
 
 mod gate;
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -26,6 +26,7 @@ use crate::internal::cluster_facts::Rollback;
 use crate::random::Random;
 use crate::recovery::lineage::Lineage;
 use crate::recovery::rollback::is_former_majority;
+use crate::sorted::SortedMap;
 use crate::subject::Subject;
 use crate::time::{Duration, Time};
 use crate::wire::control::generation::{
@@ -61,9 +62,9 @@ pub(crate) struct Generations {
     /// Holds all peers' messages until an empty disk has its history. After a crash, records without one
     /// would look like a snapshot from an earlier release.
     first_gate: Gate,
-    peers: BTreeMap<PeerId, Peer>,
+    peers: SortedMap<PeerId, Peer>,
     /// See [`Record::pending`].
-    pending: BTreeMap<PeerId, Origin>,
+    pending: SortedMap<PeerId, Origin>,
     /// The number of rollbacks that the groups were told of in this run.
     raised: u64,
     /// The last of them that the unassigned replicas were reviewed for.
@@ -126,8 +127,8 @@ impl Generations {
             next_store: *now,
             counted: None,
             first_gate: Gate::default(),
-            peers: BTreeMap::new(),
-            pending: BTreeMap::new(),
+            peers: SortedMap::new(),
+            pending: SortedMap::new(),
             raised: 0,
             swept: 0,
             cut_off,
@@ -478,7 +479,8 @@ impl Generations {
 
     /// The state of a peer; `None` if there are too many. Servers that have left make room.
     fn peer(&mut self, groups: &Groups, id: PeerId) -> Option<&mut Peer> {
-        let is_full = |peers: &BTreeMap<_, _>| peers.len() >= MAX_PEERS && !peers.contains_key(&id);
+        let is_full =
+            |peers: &SortedMap<_, _>| peers.len() >= MAX_PEERS && !peers.contains_key(&id);
         if is_full(&self.peers) {
             self.peers
                 .retain(|it, _| groups.peers.contains_key(it) || self.pending.contains_key(it));

@@ -8,7 +8,6 @@
 //! A server may be the last that runs, so only linearizable streams always need the lease. The others
 //! do without it once the peers in reach have been asked, and know of no further deletion.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::cluster::deletions::Deletion;
@@ -16,6 +15,7 @@ use crate::cluster::meta::Meta;
 use crate::exchange::Fence;
 use crate::ids::{Index, PeerId};
 use crate::raft::{Members, Raft};
+use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wire::control::{MetaProgress, Stamp, Vitals};
 
@@ -39,7 +39,7 @@ pub(super) struct Lease {
     reviewed: Time,
     /// Whether this server remembers all deletions that it has ever applied.
     may_grant: bool,
-    peers: BTreeMap<PeerId, Peer>,
+    peers: SortedMap<PeerId, Peer>,
 }
 
 #[derive(Debug, Default)]

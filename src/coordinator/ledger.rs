@@ -1,6 +1,6 @@
 //! The commands that the driver has polled and not completed.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 
 use super::disk_watch::{DiskWatch, Oldest};
 use crate::command::{Command, LogChange, Misuse, PageOperation, StoreChange};
@@ -10,6 +10,7 @@ use crate::groups::group::Group;
 use crate::ids::{GroupId, Index, LoadId, StoreId, WriteId};
 use crate::internal::outbox::remove_sorted;
 use crate::raft::{Awaited, AwaitedCommand, Health};
+use crate::sorted::SortedMap;
 use crate::time::Time;
 
 /// Maximum entries for the records that one state machine has not processed. Nothing else need limit
@@ -29,15 +30,15 @@ pub(crate) struct Ledger {
     last_store: StoreId,
     /// The groups that wait for `Opened`, and since when; `None` for a configured group, which
     /// waits since the node's first event.
-    opening: BTreeMap<GroupId, Option<Time>>,
+    opening: SortedMap<GroupId, Option<Time>>,
     writes: VecDeque<(WriteId, GroupId, Time)>,
     stores: VecDeque<(StoreId, GroupId, Time)>,
-    syncs: BTreeMap<(GroupId, StoreId), Time>,
-    loads: BTreeMap<LoadId, Awaited>,
+    syncs: SortedMap<(GroupId, StoreId), Time>,
+    loads: SortedMap<LoadId, Awaited>,
     /// The records and snapshots that each state machine must report, in order.
-    applies: BTreeMap<GroupId, VecDeque<(Index, Awaited)>>,
+    applies: SortedMap<GroupId, VecDeque<(Index, Awaited)>>,
     /// The snapshot chunk that each state machine must report.
-    parts: BTreeMap<GroupId, Awaited>,
+    parts: SortedMap<GroupId, Awaited>,
     pub(super) disk: DiskWatch,
 }
 

@@ -1,6 +1,6 @@
 //! Asks all servers for their stuck groups on behalf of an operator, and sends them the consent.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -17,6 +17,7 @@ use crate::groups::recovery::{
 };
 use crate::ids::{PeerId, RequestId};
 use crate::internal::api_json::read_required;
+use crate::sorted::{SortedMap, SortedSet, sort_by};
 use crate::time::Time;
 use crate::wire::control::RecoveryMessage;
 use crate::wire::control::recovery::Step;
@@ -36,8 +37,8 @@ struct Survey {
     confirm: bool,
     nonce: u64,
     until: Time,
-    awaited: BTreeSet<PeerId>,
-    tickets: BTreeMap<PeerId, u64>,
+    awaited: SortedSet<PeerId>,
+    tickets: SortedMap<PeerId, u64>,
     list: StuckList,
 }
 
@@ -138,7 +139,7 @@ impl Surveys {
             nonce,
             until: groups.now + groups.config.timers.heartbeat * 2,
             awaited: servers.iter().copied().chain([me]).collect(),
-            tickets: BTreeMap::new(),
+            tickets: SortedMap::new(),
             list: StuckList::default(),
         });
         list(host, me, nonce, only);
@@ -163,7 +164,9 @@ impl Surveys {
         all.halted.extend(list.halted);
         all.halted.truncate(MAX_LISTED);
         all.groups.extend(list.groups);
-        all.groups.sort_by(|a, b| (a.kind != "meta", &a.name).cmp(&(b.kind != "meta", &b.name)));
+        sort_by(&mut all.groups, |a, b| {
+            (a.kind != "meta", &a.name).cmp(&(b.kind != "meta", &b.name))
+        });
         let surplus = all.groups.len().saturating_sub(MAX_LISTED) as u64;
         all.groups.truncate(MAX_LISTED);
         all.omitted = all.omitted.saturating_add(list.omitted).saturating_add(surplus);
@@ -207,7 +210,7 @@ impl Surveys {
         match message.0 {
             Step::Survey { nonce, only } => list(host, from, nonce, only),
             Step::Stuck { nonce, ticket, list } => {
-                if let Ok(list) = serde_json::from_str(&list) {
+                if let Ok(list) = serde_json::from_slice(list.as_bytes()) {
                     self.collect(host, from, nonce, ticket, list);
                 }
             }

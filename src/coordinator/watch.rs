@@ -3,7 +3,6 @@
 //! Invariant: a review runs only after the groups of deleted streams were closed, and the pulses
 //! say only what the last review found.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -21,6 +20,7 @@ use crate::groups::meta_host::MetaHost;
 use crate::ids::{Index, PeerId};
 use crate::internal::pairs::{Outcome, Pairs};
 use crate::random::Random;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::time::{Duration, Time};
 use crate::wire::StreamAssignment;
 use crate::wire::control::{Channel, Condition, Control, Pulse, Revision, Unfit, Vitals};
@@ -49,7 +49,7 @@ pub(super) struct Watch {
     /// The time for which the server's streams have waited for the meta group.
     lapsed_for: Duration,
     /// The groups of the new streams that wait, each with the records that delete its predecessors.
-    successors: BTreeMap<String, BTreeSet<Index>>,
+    successors: SortedMap<String, SortedSet<Index>>,
 }
 
 /// Whether the meta group's members send pulses: no nats-server or outdated node is among them.

@@ -6,8 +6,6 @@
 //! Upstream: `processClusterCreateStream`, `processClusterUpdateStream` and `processStreamRemoval`
 //! in `server/jetstream_cluster.go`.
 
-use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -27,7 +25,9 @@ use crate::event::Opened;
 use crate::exchange::{LateDeletions, ToCoordinator};
 use crate::ids::{GroupId, GroupName, PeerId};
 use crate::internal::hashed::HashMap;
+use crate::internal::opaque_box::OpaqueBox;
 use crate::raft::Founding;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::subject::Subject;
 use crate::time::Duration;
 use crate::wire::{ConsumerAssignment, RaftGroup, StorageType, StreamAssignment};
@@ -38,8 +38,8 @@ const FOLLOWER_MARGIN: Duration = Duration::from_secs(2);
 /// The groups that are open because they are assigned to this server.
 #[derive(Debug, Default)]
 pub(crate) struct Assigned {
-    streams: BTreeMap<StreamKey, Running>,
-    consumers: BTreeMap<(StreamKey, String), Running>,
+    streams: SortedMap<StreamKey, Running>,
+    consumers: SortedMap<(StreamKey, String), Running>,
     /// The stream of each group, and the consumer name if it is a consumer's group.
     owners: HashMap<GroupId, (StreamKey, Option<String>)>,
     pub(super) removed: RemovedReplicas,
@@ -410,14 +410,14 @@ impl Groups {
     }
 
     /// Stops a group and returns it. Its disk stays open.
-    pub(super) fn remove_group(&mut self, id: GroupId) -> Option<Box<Group>> {
+    pub(super) fn remove_group(&mut self, id: GroupId) -> Option<OpaqueBox<Group>> {
         let mut group = self.slots.remove(id)?;
         self.assigned.removed.closed(id);
         self.assigned.blank.retain(|(blank, _)| *blank != id);
         self.names.remove(group.raft.name());
         let acked = match &mut group.machine {
             StateMachine::Consumer(consumer) => core::mem::take(&mut consumer.released.acked),
-            _ => BTreeSet::new(),
+            _ => SortedSet::new(),
         };
         if let Some(stream) = group.stream() {
             self.usage.count_stream(group.account, stream.config().storage, -1);

@@ -8,11 +8,12 @@
 //! On a slow disk, turns would put the groups' fsyncs in a row. There all that wait share the next
 //! fsync, and their proposals accumulate during it.
 
-use alloc::collections::{BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 
 use super::Groups;
 use crate::ids::{GroupId, WriteId};
 use crate::pace::Pace;
+use crate::sorted::SortedSet;
 use crate::time::{Duration, Time};
 
 /// The time after which a flush no longer holds others back. Followers can commit without the
@@ -25,7 +26,7 @@ const SAMPLES: u8 = 8;
 /// The groups that have something to flush.
 #[derive(Debug, Default)]
 pub(super) struct Flushes {
-    waiting: BTreeSet<GroupId>,
+    waiting: SortedSet<GroupId>,
     /// The first waiting group with this id or a higher one is next.
     turn: u32,
     /// The last write of each flush in flight, and when it stops counting.

@@ -3,7 +3,6 @@
 //! Invariant: a leader steps down only for a member that has its log and can be elected. One that
 //! declines all the same, as an observer does, is not asked again for a long time.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::Groups;
@@ -11,6 +10,7 @@ use super::group::Group;
 use super::succession::{Goal, Succession};
 use crate::context::Context;
 use crate::ids::{GroupId, PeerId, Term};
+use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wire::control::Unfit;
 
@@ -24,7 +24,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(300);
 pub(crate) struct Handover {
     /// The last group that was tried.
     cursor: Option<GroupId>,
-    offers: BTreeMap<(GroupId, PeerId), Offer>,
+    offers: SortedMap<(GroupId, PeerId), Offer>,
 }
 
 /// The last transfer of a group to one member.

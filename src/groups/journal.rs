@@ -2,11 +2,11 @@
 //!
 //! Invariant: the journal is empty whenever the node returns to its driver.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use crate::ids::{GroupId, Sequence};
 use crate::internal::usage::AccountNumber;
+use crate::sorted::{SortedMap, SortedSet};
 
 /// A change to one group.
 #[derive(Debug)]
@@ -14,7 +14,7 @@ pub(crate) enum Entry {
     /// The group took a step and has settled. The steps of plain groups concern no reader.
     Stepped(GroupId),
     /// The group was closed. A consumer leaves the acknowledged messages that are still stored.
-    Closed(GroupId, BTreeSet<Sequence>),
+    Closed(GroupId, SortedSet<Sequence>),
 }
 
 impl Entry {
@@ -34,7 +34,7 @@ pub(crate) struct Journal {
     /// Each entry, with the number of the only account that it concerns.
     entries: Vec<(Entry, Option<usize>)>,
     /// The numbers of the further accounts that the node serves.
-    pub(crate) accounts: BTreeMap<AccountNumber, usize>,
+    pub(crate) accounts: SortedMap<AccountNumber, usize>,
     /// The number of the account whose entries [`read`](Self::read) returns.
     pub(crate) selected: usize,
     /// The number of entries that were cleared.

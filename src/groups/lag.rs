@@ -4,13 +4,12 @@
 //! until one is applied in less. It then leaves the leadership to the others, unless all are behind or
 //! no other can be elected. A move counts only on replicas that have reported the state as applied.
 
-use alloc::collections::BTreeMap;
-
 use crate::command::Report;
 use crate::context::Context;
 use crate::event::Call;
 use crate::ids::{GroupId, Index, PeerId, Term};
 use crate::raft::Raft;
+use crate::sorted::SortedMap;
 use crate::time::Time;
 use crate::wake::earliest;
 
@@ -31,7 +30,7 @@ pub(crate) struct Lag {
     /// The term in which this follower reports, or this leader looks for a successor, and the next time.
     next: Option<(Term, Time)>,
     /// Each follower's last report to this leader, and when it arrived.
-    reports: BTreeMap<PeerId, (Option<Index>, Time)>,
+    reports: SortedMap<PeerId, (Option<Index>, Time)>,
     /// The stage of a change of members, and the commit index at its beginning.
     stage: (Stage, Index),
 }

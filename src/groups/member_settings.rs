@@ -11,7 +11,6 @@
 //! down during its removal learns of it.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -25,6 +24,7 @@ use crate::command::{Command, Destination, Report, SettingDifference};
 use crate::context::Context;
 use crate::ids::{PeerId, Term};
 use crate::raft::Raft;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::stream::{Stream, check_config, check_described};
 use crate::subject::Subject;
 use crate::time::{Duration, Time};
@@ -42,7 +42,7 @@ pub(super) struct MemberSettings {
     prefix: String,
     own: StreamConfig,
     /// Settings of current members only, each with the time at which it expires.
-    announced: BTreeMap<PeerId, (StreamConfig, Time)>,
+    announced: SortedMap<PeerId, (StreamConfig, Time)>,
     /// The next announcement, or check for expired ones.
     deadline: Option<Time>,
     /// The inputs of the last review; none if a review is due regardless.
@@ -50,7 +50,7 @@ pub(super) struct MemberSettings {
     started: bool,
     /// Whether a member replied that this server is not a member, and no leader was known since.
     removed: bool,
-    differences: BTreeSet<SettingDifference>,
+    differences: SortedSet<SettingDifference>,
 }
 
 /// The state that a review depends on, in a form that is cheap to compare after every event.
@@ -108,10 +108,10 @@ impl MemberSettings {
     }
 
     /// Compares each member's settings with the log, or with this member's while the log has none.
-    fn compare(&self, raft: &Raft, stream: &Stream) -> BTreeSet<SettingDifference> {
+    fn compare(&self, raft: &Raft, stream: &Stream) -> SortedSet<SettingDifference> {
         let logged = stream.logged_config();
         let base = logged.unwrap_or(&self.own);
-        let mut differences = BTreeSet::new();
+        let mut differences = SortedSet::new();
         for (member, config) in self.all(raft).filter(|(_, config)| !same(config, base)) {
             let (values, base) = (fields(config), fields(base));
             for field in values.keys().chain(base.keys()) {
@@ -143,12 +143,12 @@ impl Group {
         self.settings = Some(Box::new(MemberSettings {
             prefix,
             own: stream.config().clone(),
-            announced: BTreeMap::new(),
+            announced: SortedMap::new(),
             deadline: None,
             reviewed: None,
             started: false,
             removed: false,
-            differences: BTreeSet::new(),
+            differences: SortedSet::new(),
         }));
     }
 

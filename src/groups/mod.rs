@@ -83,6 +83,7 @@ use crate::outbox::Outbox;
 use crate::pace::Pace;
 use crate::raft::{Health, ProposeError};
 use crate::random::Random;
+use crate::sorted::SortedMap;
 use crate::stream::Stream;
 use crate::time::Time;
 use crate::usage::{AccountNumber, Usage};
@@ -143,7 +144,7 @@ pub(crate) struct Groups {
     /// The number of groups ever opened, which is the id of the next one.
     pub(crate) groups_opened: u64,
     /// The open groups, and the configured ones of the other part.
-    pub(crate) names: BTreeMap<GroupName, GroupId>,
+    pub(crate) names: SortedMap<GroupName, GroupId>,
     /// The names of all servers that are members of a group.
     pub(crate) peers: BTreeMap<PeerId, String>,
     timers: Timers,
@@ -206,7 +207,7 @@ impl Groups {
             footprint: footprint::Footprint::default(),
             slots: Slots::default(),
             groups_opened: config.groups.len() as u64,
-            names: BTreeMap::new(),
+            names: SortedMap::new(),
             peers: names_of_peers(&config),
             timers: Timers::default(),
             stretch: Stretch::default(),

@@ -8,7 +8,6 @@
 //! records a new position if the replica is not needed. Because removals are part of the
 //! assignment, every restart checks again, and no replica is leaked.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -19,15 +18,16 @@ use crate::ids::{GroupId, GroupName, PeerId};
 use crate::raft::Position;
 use crate::recovery::Incarnation;
 use crate::recovery::decide::{Fate, fate_of_removed};
+use crate::sorted::{SortedMap, SortedSet};
 use crate::wire::RaftGroup;
 
 /// The local replicas of groups that removed this server.
 #[derive(Debug, Default)]
 pub(super) struct RemovedReplicas {
     /// The open ones, each with the log position up to which it is not needed.
-    open: BTreeMap<GroupId, Position>,
+    open: SortedMap<GroupId, Position>,
     /// The names of those already erased.
-    erased: BTreeSet<String>,
+    erased: SortedSet<String>,
 }
 
 impl RemovedReplicas {

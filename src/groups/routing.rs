@@ -7,7 +7,7 @@
 //! Nodes that do not know labels skip them. If the sender applies a record of a later term first, its
 //! proposal can no longer be committed.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -22,6 +22,7 @@ use crate::event::{Call, Routed};
 use crate::ids::{Index, PeerId, RequestId, Term};
 use crate::internal::submitted::{Caller, is_not_leader};
 use crate::raft::{Change, ChangeState, Committed, ReadIndex};
+use crate::sorted::SortedMap;
 use crate::subject::Subject;
 use crate::time::Time;
 use crate::wake::earliest;
@@ -47,7 +48,7 @@ pub(crate) struct Routing {
     /// On the meta leader, the changes to plain groups. The API takes them after each step.
     pub(crate) managed: Vec<Pending>,
     /// The requests that were sent, by serial number, with the term in which they are valid.
-    sent: BTreeMap<u64, (Pending, Term)>,
+    sent: SortedMap<u64, (Pending, Term)>,
     serial: u64,
     sweep: Sweep,
     /// An upper limit on the bytes of the entries in `queued` and `sent`.
@@ -58,7 +59,7 @@ pub(crate) struct Routing {
     /// The time before which `queued` waits, because the leader was not ready.
     retry_at: Option<Time>,
     /// The calls that this member has taken as the leader of a term, by inbox.
-    taken: (Term, BTreeMap<Subject, Taken>),
+    taken: (Term, SortedMap<Subject, Taken>),
     /// The time of the next announcement, if this node is a learner.
     pub(super) announce_at: Option<Time>,
 }

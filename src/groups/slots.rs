@@ -1,38 +1,37 @@
 //! The open groups of a node, by id.
 
-use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
-
 use super::group::{Group, StateMachine};
 use crate::consumer::Consumer;
 use crate::ids::GroupId;
 use crate::internal::hashed::HashMap;
+use crate::internal::opaque_box::OpaqueBox;
+use crate::sorted::SortedSet;
 
 /// The open groups. Ids are never reused, so this is a map: a closed group must cost neither memory
 /// nor time.
 #[derive(Debug, Default)]
 pub(crate) struct Slots {
-    slots: HashMap<GroupId, Box<Group>>,
-    order: BTreeSet<GroupId>,
+    slots: HashMap<GroupId, OpaqueBox<Group>>,
+    order: SortedSet<GroupId>,
 }
 
 impl Slots {
     pub(super) fn insert(&mut self, group: Group) {
         self.order.insert(group.id);
-        self.slots.insert(group.id, Box::new(group));
+        self.slots.insert(group.id, OpaqueBox::new(group));
     }
 
-    pub(super) fn remove(&mut self, id: GroupId) -> Option<Box<Group>> {
+    pub(super) fn remove(&mut self, id: GroupId) -> Option<OpaqueBox<Group>> {
         self.order.remove(&id);
         self.slots.remove(&id)
     }
 
     pub(crate) fn get(&self, id: GroupId) -> Option<&Group> {
-        self.slots.get(&id).map(Box::as_ref)
+        self.slots.get(&id).map(|group| &**group)
     }
 
     pub(crate) fn get_mut(&mut self, id: GroupId) -> Option<&mut Group> {
-        self.slots.get_mut(&id).map(Box::as_mut)
+        self.slots.get_mut(&id).map(|group| &mut **group)
     }
 
     pub(crate) fn consumer(&self, id: GroupId) -> Option<&Consumer> {

@@ -1,16 +1,15 @@
 //! An index of the groups' deadlines, which finds the earliest without scanning all groups.
 
-use alloc::collections::BTreeSet;
-
 use crate::ids::GroupId;
 use crate::internal::hashed::HashMap;
+use crate::sorted::SortedSet;
 use crate::time::Time;
 use crate::wake::Wake;
 
 /// The deadline of each group. An update takes O(log groups).
 #[derive(Debug, Default)]
 pub(crate) struct Timers {
-    by_time: BTreeSet<(Time, GroupId, Wake)>,
+    by_time: SortedSet<(Time, GroupId, Wake)>,
     by_group: HashMap<GroupId, (Time, Wake)>,
 }
 

@@ -9,9 +9,8 @@
 //!
 //! Upstream: the `gcb*` family in `server/jetstream_cluster.go`.
 
-use alloc::collections::BTreeMap;
-
 use crate::ids::{GroupId, PeerId};
+use crate::sorted::SortedMap;
 use crate::subject::Token;
 
 /// A node's bytes in flight, and the catchups that wait for capacity.
@@ -22,9 +21,9 @@ pub struct Budget {
     in_flight: u64,
     /// The share of each peer that has bytes in flight or is waiting. Catchups for unidentified
     /// peers share the `None` entry.
-    peers: BTreeMap<Option<PeerId>, Share>,
+    peers: SortedMap<Option<PeerId>, Share>,
     /// Each waiter's peer and queue position. At most one entry per catchup that the node serves.
-    positions: BTreeMap<Waiter, (Option<PeerId>, u64)>,
+    positions: SortedMap<Waiter, (Option<PeerId>, u64)>,
     next_position: u64,
     /// Whether there is capacity for the head of the queue to retry.
     kick: bool,
@@ -35,7 +34,7 @@ pub struct Budget {
 struct Share {
     in_flight: u64,
     /// The waiters in arrival order, with the bytes that each needs.
-    queue: BTreeMap<u64, (Waiter, u64)>,
+    queue: SortedMap<u64, (Waiter, u64)>,
 }
 
 /// A catchup that a group serves, identified by the token of its acknowledgement subject.
@@ -48,8 +47,8 @@ impl Budget {
             max,
             max_per_peer,
             in_flight: 0,
-            peers: BTreeMap::new(),
-            positions: BTreeMap::new(),
+            peers: SortedMap::new(),
+            positions: SortedMap::new(),
             next_position: 0,
             kick: false,
         }

@@ -5,7 +5,7 @@
 
 mod recent;
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -17,6 +17,7 @@ use super::filter_tree::FilterTree;
 use crate::command::Answer;
 use crate::event::ClientMessage;
 use crate::ids::{GroupId, RequestId};
+use crate::sorted::{SortedMap, SortedSet};
 use crate::wire::ClientInfo;
 
 /// The prefix of API subjects.
@@ -146,16 +147,16 @@ pub(crate) struct ClientLink {
     /// What remains of this shard's part of the [`Room`](crate::event::ClientEvent::Room), in bytes.
     pub(crate) room: Option<u64>,
     /// The subscriptions of each route, as the server knows them.
-    pub(super) subscriptions: BTreeMap<Route, Vec<Subscription>>,
+    pub(super) subscriptions: SortedMap<Route, Vec<Subscription>>,
     /// The subscriptions of the workers.
-    pub(super) of_workers: BTreeSet<(Subscription, u8)>,
+    pub(super) of_workers: SortedSet<(Subscription, u8)>,
     /// The routes and queue groups of each subject.
     pub(super) routes: FilterTree<Vec<(Route, Bytes)>>,
     /// Responses to the requests that the node made for NATS clients.
     pub(crate) answers: VecDeque<(RequestId, Answer)>,
     /// The deliver subjects of the durable consumers that mirrors and sources in this cluster read.
     /// A NATS server would not pass these messages back.
-    pub(crate) looped_subjects: BTreeSet<Bytes>,
+    pub(crate) looped_subjects: SortedSet<Bytes>,
     /// Messages from and to those consumers, until they are passed to all nodes. The consumers'
     /// flow control limits them.
     pub(crate) looped: VecDeque<ClientMessage>,

@@ -1,9 +1,9 @@
 //! A shard's copy of the pairings with its node's peers, and its news for them.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::ids::PeerId;
+use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wire::control::SleepChange;
 
@@ -21,7 +21,7 @@ pub(crate) struct Contact {
 pub(crate) struct Contacts {
     /// The least time without a message after which a peer is silent; zero if none is watched.
     pub(crate) silence: Duration,
-    pub(crate) peers: BTreeMap<PeerId, Contact>,
+    pub(crate) peers: SortedMap<PeerId, Contact>,
     /// The peers to watch, and the changes for their next pulses. The node takes them after each step.
     pub(crate) news: Vec<(PeerId, Option<SleepChange>)>,
 }

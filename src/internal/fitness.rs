@@ -6,11 +6,10 @@
 //!
 //! Durations are counted in this node's ticks, so that its own stall is not held against a peer.
 
-use alloc::collections::{BTreeMap, BTreeSet};
-
 use crate::ids::PeerId;
 use crate::internal::clock_lead::ClockLead;
 use crate::internal::pairs::Pairs;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::time::{Duration, Time};
 use crate::wire::control::{Condition, Revision, Unfit, Vitals};
 
@@ -30,10 +29,10 @@ pub(crate) struct Fitness {
     pub(crate) is_isolated: bool,
     /// On a shard, the end of the server's lease; `None` if it needs none.
     pub(crate) lease_end: Option<Time>,
-    peers: BTreeMap<PeerId, Peer>,
+    peers: SortedMap<PeerId, Peer>,
     /// The peers that are in lame duck mode, or have stopped in it.
-    pub(crate) retired: BTreeSet<PeerId>,
-    pub(crate) clocks: BTreeMap<PeerId, ClockLead>,
+    pub(crate) retired: SortedSet<PeerId>,
+    pub(crate) clocks: SortedMap<PeerId, ClockLead>,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -5,7 +5,7 @@
 
 mod clients;
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -19,6 +19,7 @@ use crate::command::{
 use crate::event::StoreMark;
 use crate::ids::{ByteCount, GroupId, Index, LoadId, RequestId, Sequence, StoreId, WriteId};
 use crate::internal::submitted::Submitted;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::subject::Subject;
 
 /// A first-in, first-out queue of commands.
@@ -30,14 +31,14 @@ pub struct Outbox {
     last_load: LoadId,
     subscriptions: HashMap<Subject, GroupId>,
     /// The subscriptions by group, so that closing one group does not scan those of all others.
-    listening: BTreeMap<GroupId, Vec<Subject>>,
+    listening: SortedMap<GroupId, Vec<Subject>>,
     /// Messages published to subjects that this node itself subscribes to.
     loopback: VecDeque<(Subject, Option<Subject>, Bytes)>,
     /// Messages to which the other part of the node may subscribe.
     pub(crate) for_other_part: VecDeque<(Subject, Option<Subject>, Bytes)>,
-    loads: BTreeMap<LoadId, GroupId>,
+    loads: SortedMap<LoadId, GroupId>,
     /// For each read that was held back: the id that the driver knows, and the one that its reader does.
-    renumbered: BTreeMap<LoadId, LoadId>,
+    renumbered: SortedMap<LoadId, LoadId>,
     /// Writes whose completion has not been reported yet, with their groups.
     writing: VecDeque<(WriteId, GroupId)>,
     storing: VecDeque<(StoreId, GroupId)>,
@@ -50,11 +51,11 @@ pub struct Outbox {
     /// Those of all accounts by their numbers, if there are several. The selected one's is a blank.
     parked: Vec<ClientLink>,
     /// The numbers of the further accounts.
-    accounts: BTreeMap<String, usize>,
+    accounts: SortedMap<String, usize>,
     /// The accounts that have got answers while another was selected.
     pub(crate) answered: Vec<usize>,
     /// The streams that serve direct gets, in any account.
-    pub(crate) direct_gets: BTreeSet<GroupId>,
+    pub(crate) direct_gets: SortedSet<GroupId>,
     /// See [`SystemAccount`](crate::event::ClientEvent::SystemAccount).
     pub(crate) has_system_account: bool,
     /// See [`ClientEvent::CanHold`](crate::event::ClientEvent::CanHold).

@@ -4,11 +4,12 @@
 //! meta group. A server counts from its first report on, so one that is down blocks nothing after
 //! this node has restarted.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 
 use crate::ids::PeerId;
+use crate::sorted::SortedSet;
 use crate::wire::ApiError;
 use crate::wire::control::Server;
 
@@ -22,7 +23,7 @@ pub(crate) struct Outdated {
     /// The names of the servers of release 0.1.0.
     names: BTreeMap<PeerId, String>,
     /// The servers that have reported [`SKIPS_LETTERS`].
-    skipping: BTreeSet<PeerId>,
+    skipping: SortedSet<PeerId>,
     /// Whether those include every member of the meta group. Here a silent server counts as outdated.
     pub(crate) all_skip_letters: bool,
 }

@@ -1,7 +1,6 @@
 //! Paces the scrub reads of a node's streams. The streams take turns, so that many streams put no
 //! more load on the disk than one does.
 
-use alloc::collections::BTreeSet;
 use core::time::Duration;
 
 use crate::ids::GroupId;
@@ -12,6 +11,7 @@ use crate::internal::fitness::Fitness;
 use crate::internal::outdated::Outdated;
 use crate::internal::work::Scheduler;
 use crate::options::Options;
+use crate::sorted::SortedSet;
 use crate::time::{Time, WallClock};
 
 /// Allocates time slots to a node's streams. It also carries node-wide state to the groups, because
@@ -33,7 +33,7 @@ pub struct Pace {
     /// The bytes of messages in the shard's streams: those in memory, and those in files.
     pub(crate) stored: [u64; 2],
     /// Streams whose bytes are not fully counted yet, because they are still reading their stores.
-    pub(crate) uncounted: BTreeSet<GroupId>,
+    pub(crate) uncounted: SortedSet<GroupId>,
     /// The sum of `stored` in the other shards, and whether any of those has uncounted streams.
     pub(crate) stored_elsewhere: [u64; 2],
     pub(crate) is_counting_elsewhere: bool,
@@ -53,7 +53,7 @@ pub struct Pace {
     /// See [`Event::EraseRanges`](crate::event::Event::EraseRanges).
     pub(crate) erases_ranges: bool,
     /// The streams whose index may have pages.
-    pub(crate) paging: BTreeSet<GroupId>,
+    pub(crate) paging: SortedSet<GroupId>,
 }
 
 impl Pace {

@@ -6,13 +6,14 @@
 //!
 //! Silence is counted in this node's ticks, so that its own stall is not held against a peer.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::ids::PeerId;
 use crate::internal::contacts::{Contact, Contacts};
 use crate::limits::Timers;
 use crate::random::Random;
+use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wire::control::{Pulse, SleepChange};
 
@@ -42,7 +43,7 @@ pub(crate) struct Pairs {
     limit: u32,
     next_tick: Time,
     seed: u64,
-    peers: BTreeMap<PeerId, Pair>,
+    peers: SortedMap<PeerId, Pair>,
 }
 
 #[derive(Debug, Default)]

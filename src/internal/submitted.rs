@@ -4,23 +4,22 @@
 //! request that they did not propose, and 10008 whenever a proposal's fate is unknown. Any other
 //! error means that the request had no effect, unless [`Submitted::may_take_effect`] was called.
 
-use alloc::collections::BTreeMap;
-
 use bytes::Bytes;
 use serde::Deserialize;
 
 use crate::command::{Answer, Command, Destination, Outcome, RequestError, Success};
 use crate::event::{Call, Request};
 use crate::ids::{GroupId, PeerId, RequestId, Sequence};
+use crate::sorted::SortedMap;
 use crate::subject::Subject;
 use crate::wire::{ApiError, PublishAckResponse};
 
 /// The pending requests of [`Event::Submit`](crate::event::Event::Submit).
 #[derive(Debug, Default)]
 pub(crate) struct Submitted {
-    pending: BTreeMap<RequestId, (GroupId, Effect)>,
+    pending: SortedMap<RequestId, (GroupId, Effect)>,
     /// The pending requests that came from another replica.
-    remote: BTreeMap<RequestId, Caller>,
+    remote: SortedMap<RequestId, Caller>,
     /// The number of ids drawn for such requests.
     drawn: u64,
 }

@@ -2,7 +2,6 @@
 
 pub(crate) mod arrivals;
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -11,6 +10,7 @@ use crate::ids::GroupId;
 use crate::limits::Limits;
 use crate::options::{AccountQuota, Quotas};
 use crate::pace::Pace;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::wire::{StorageType, StreamConfig};
 
 /// Message bytes, as streams count them.
@@ -32,22 +32,22 @@ pub struct Usage {
     node: u64,
     accounts: Vec<(String, u64)>,
     /// By account, the part of `Limits::account_bytes` that it may not use.
-    withheld: BTreeMap<usize, u64>,
+    withheld: SortedMap<usize, u64>,
     /// The accounts that have JetStream, if the driver has named them.
-    enabled: Option<BTreeSet<AccountNumber>>,
+    enabled: Option<SortedSet<AccountNumber>>,
     /// By account, the bytes in memory and in files on this node.
     by_type: Vec<[u64; 2]>,
     quotas: Quotas,
     /// The accounts whose bytes in the whole cluster have a limit.
-    metered: BTreeMap<AccountNumber, Metered>,
+    metered: SortedMap<AccountNumber, Metered>,
     /// By account, the streams of this shard in memory and in files.
-    streams: BTreeMap<AccountNumber, [u64; 2]>,
-    numbers: BTreeMap<String, AccountNumber>,
+    streams: SortedMap<AccountNumber, [u64; 2]>,
+    numbers: SortedMap<String, AccountNumber>,
     /// By account, the bytes that the publishes in flight in other shards will add.
-    flying_elsewhere: BTreeMap<AccountNumber, [u64; 2]>,
+    flying_elsewhere: SortedMap<AccountNumber, [u64; 2]>,
     pub(crate) arrivals: Arrivals,
     /// What the other shards have yet to learn, if there are any.
-    pub(crate) unshared: Option<BTreeMap<AccountNumber, Growth>>,
+    pub(crate) unshared: Option<SortedMap<AccountNumber, Growth>>,
 }
 
 /// The change of an account's bytes in one shard, in memory and in files. The numbers wrap around.
@@ -69,7 +69,7 @@ struct Metered {
     /// The bytes in memory and in files that the other nodes have last announced.
     elsewhere: [u64; 2],
     /// The bytes that the publishes in flight will add to all replicas: by stream, and in all.
-    flights: BTreeMap<GroupId, [u64; 2]>,
+    flights: SortedMap<GroupId, [u64; 2]>,
     in_flight: [u64; 2],
 }
 

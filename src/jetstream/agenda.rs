@@ -2,9 +2,10 @@
 //!
 //! Invariant: an account that is not *active* has nothing due, and its earliest timer is in `timers`.
 
-use alloc::collections::{BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
+use crate::sorted::SortedSet;
 use crate::time::Time;
 use crate::wake::Wake;
 
@@ -20,7 +21,7 @@ pub(super) struct Agenda {
     states: Vec<State>,
     /// The active accounts, in the order of their turns.
     active: VecDeque<usize>,
-    timers: BTreeSet<((Time, Wake), usize)>,
+    timers: SortedSet<((Time, Wake), usize)>,
 }
 
 impl Agenda {

@@ -1,6 +1,6 @@
 //! Performs the commands of a plain group for an application's state machine.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
@@ -16,6 +16,7 @@ use crate::event::{
 };
 use crate::ids::{ByteCount, GroupId, Index, RequestId};
 use crate::limits::Limits;
+use crate::sorted::SortedMap;
 
 /// The result of a successful request.
 #[derive(Debug)]
@@ -82,7 +83,7 @@ pub struct Adapter<M: DurableMachine> {
     writer: SnapshotWriter,
     failure: Option<RestoreError>,
     /// Committed proposals that are not applied yet, by record and position in the record.
-    committed: BTreeMap<(Index, usize), (RequestId, Proposer)>,
+    committed: SortedMap<(Index, usize), (RequestId, Proposer)>,
     events: VecDeque<Event>,
     replies: VecDeque<(RequestId, Queued<M::Output>)>,
 }
@@ -102,7 +103,7 @@ impl<M: DurableMachine> Adapter<M> {
             incoming: Vec::new(),
             writer: SnapshotWriter::new(limits),
             failure: None,
-            committed: BTreeMap::new(),
+            committed: SortedMap::new(),
             events: VecDeque::new(),
             replies: VecDeque::new(),
         }

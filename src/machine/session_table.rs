@@ -3,7 +3,6 @@
 //! Invariant: the table depends only on the log. Release 0.2.0 logged no capacity, so its entries use
 //! the replica's own, until the first entry that has one.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -13,6 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{MachineError, codec};
 use crate::ids::Index;
+use crate::sorted::{SortedMap, SortedSet};
 
 /// The beginning of a session's entry.
 pub(super) const PREFIX: &[u8] = b"\xffsession1";
@@ -109,7 +109,7 @@ impl<O> Session<O> {
 }
 
 /// The table of release 0.2.0: the clock, and each session's last use, serial number and output.
-type OldTable<O> = (u64, BTreeMap<SessionId, (u64, Option<(u64, O)>)>);
+type OldTable<O> = (u64, SortedMap<SessionId, (u64, Option<(u64, O)>)>);
 
 /// The client sessions of a [`DurableMachine`](super::DurableMachine) whose output is a
 /// [`SessionOutput<O>`]. The state machine:
@@ -126,11 +126,11 @@ pub struct SessionTable<O> {
     /// Counts the entries of sessions.
     clock: u64,
     terms: Option<Terms>,
-    sessions: BTreeMap<SessionId, Session<O>>,
+    sessions: SortedMap<SessionId, Session<O>>,
     /// The sessions by the time of their last use.
-    by_use: BTreeMap<u64, SessionId>,
+    by_use: SortedMap<u64, SessionId>,
     /// The keys of the rows that the last record has changed.
-    changed: BTreeSet<u64>,
+    changed: SortedSet<u64>,
     /// The capacity without `terms`.
     pub(super) old_capacity: Option<usize>,
 }
@@ -141,9 +141,9 @@ impl<O> SessionTable<O> {
         Self {
             clock: 0,
             terms: None,
-            sessions: BTreeMap::new(),
-            by_use: BTreeMap::new(),
-            changed: BTreeSet::new(),
+            sessions: SortedMap::new(),
+            by_use: SortedMap::new(),
+            changed: SortedSet::new(),
             old_capacity: None,
         }
     }

@@ -9,6 +9,7 @@ use crate::event::{Event, StateMachineEvent};
 use crate::groups::group::{Group, StateMachine};
 use crate::ids::{GroupId, Index};
 use crate::raft::{Awaited, AwaitedCommand};
+use crate::sorted::sort_by_key;
 
 impl Node {
     /// Returns the commands of a group that the driver has polled and not completed, oldest first.
@@ -20,7 +21,7 @@ impl Node {
             .ledger
             .of(group, started, (self.pool.home.groups.now, usize::MAX))
             .collect();
-        awaited.sort_by_key(|awaited| awaited.since);
+        sort_by_key(&mut awaited, |awaited| awaited.since);
         awaited
     }
 

@@ -35,6 +35,7 @@ use crate::event::{Event, Opened, RecoveryStatus, Request};
 use crate::ids::{GroupId, Index, PeerId, RequestId};
 use crate::raft::Status;
 use crate::recovery::Incarnation;
+use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 
 /// The longest time between two steps.
@@ -145,7 +146,7 @@ pub struct Formation {
     /// The routes at which a nats-server listens.
     foreign: BTreeSet<String>,
     /// The recent warnings, with the times at which they were logged.
-    warnings: BTreeMap<String, Option<Time>>,
+    warnings: SortedMap<String, Option<Time>>,
     /// The injected bug.
     #[cfg(feature = "canaries")]
     pub canary: Option<crate::canary::Canary>,

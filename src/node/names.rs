@@ -12,6 +12,7 @@ use crate::cluster::assignments::StreamKey;
 use crate::config::GroupKind;
 use crate::ids::{GroupId, GroupName, PeerId};
 use crate::machine::ACCOUNT;
+use crate::sorted::SortedMap;
 use crate::wire::ClientInfo;
 
 /// The name of the meta group.
@@ -30,8 +31,8 @@ pub enum Kind {
 #[derive(Debug, Default)]
 pub struct Names {
     /// The groups that clients can address. A stream's name has no dot, so names cannot collide.
-    by_name: BTreeMap<String, GroupId>,
-    groups: BTreeMap<GroupId, Named>,
+    by_name: SortedMap<String, GroupId>,
+    groups: SortedMap<GroupId, Named>,
     servers: BTreeMap<PeerId, String>,
 }
 

@@ -1,6 +1,5 @@
 //! Validation of a node's configuration.
 
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 
@@ -8,6 +7,7 @@ use crate::config::{Config, ConfigError, GroupKind, check_nonzero};
 use crate::ids::{ByteCount, PeerId};
 use crate::limits::Limits;
 use crate::raft::APPEND_ENTRY_OVERHEAD;
+use crate::sorted::SortedSet;
 use crate::stream;
 
 /// Validates a configuration.
@@ -20,7 +20,7 @@ pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
         return error("name".into(), "found nothing, expected a server name".into());
     }
     check_nonzero(&config.limits, &config.timers)?;
-    let (mut names, mut meta) = (BTreeSet::new(), false);
+    let (mut names, mut meta) = (SortedSet::new(), false);
     for (index, group) in config.groups.iter().enumerate() {
         if !names.insert(&group.name) {
             let why = format!("duplicate group name {}", group.name);
@@ -59,7 +59,8 @@ pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
             stream::check_described(stream, &config.limits)
                 .map_err(|why| ConfigError { field: format!("groups[{index}].kind"), why })?;
         }
-        let peers: BTreeSet<_> = group.members.iter().map(|name| PeerId::from_name(name)).collect();
+        let peers: SortedSet<_> =
+            group.members.iter().map(|name| PeerId::from_name(name)).collect();
         if peers.len() != group.members.len() {
             let why = "two members have the same name or peer id".into();
             return error(format!("groups[{index}].members"), why);

@@ -3,18 +3,18 @@
 //! The pool takes an index back from the shards to change it, and lends it again before they run. A
 //! worker thus sees the subscriptions as of the end of its queued input.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 
 use super::job::Worker;
 use crate::jetstream::Subscriptions;
 use crate::shard::Shard;
+use crate::sorted::{SortedMap, SortedSet};
 
 #[derive(Debug, Default)]
 pub(super) struct SharedInterest {
-    accounts: BTreeMap<usize, Arc<Subscriptions>>,
+    accounts: SortedMap<usize, Arc<Subscriptions>>,
     /// The accounts whose index the workers have given back.
-    recalled: BTreeSet<usize>,
+    recalled: SortedSet<usize>,
 }
 
 impl SharedInterest {

@@ -4,7 +4,7 @@
 //! before the next one. So the home shard's confirmation stands for all.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 
 use super::Pool;
 use super::job::Input;
@@ -16,6 +16,7 @@ use crate::groups::recovery::Tickets;
 use crate::groups::siblings::{HOME, Recipient, shard_of};
 use crate::ids::RequestId;
 use crate::shard::{Shard, status};
+use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wake::Wake;
 use crate::wire::control::recovery::{Poll, Step};
@@ -27,7 +28,7 @@ pub(super) struct Mail {
     /// The shards that wait for a barrier. The coordinator passes them in this order.
     barriers: VecDeque<usize>,
     /// The workers' requests, by the ids that the coordinator knows: the sender and its own id.
-    requests: BTreeMap<RequestId, (usize, RequestId)>,
+    requests: SortedMap<RequestId, (usize, RequestId)>,
     /// The argument of the last [`ToShard::Confirm`].
     is_isolated: bool,
     pub(super) delay: Duration,

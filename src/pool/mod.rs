@@ -15,7 +15,6 @@ mod mail;
 mod numbering;
 mod shares;
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -37,6 +36,7 @@ use crate::options::Sharding;
 use crate::random::Random;
 use crate::relay::lookup::split_name;
 use crate::shard::Shard;
+use crate::sorted::SortedMap;
 use crate::subject::Subject;
 use crate::time::Time;
 use crate::wake::{Wake, earliest};
@@ -97,7 +97,7 @@ impl Pool {
             shard.groups.out.is_of_worker = true;
             self.workers.push(Worker::new(shard));
         }
-        self.groups_mut().for_each(|it| it.usage.unshared = Some(BTreeMap::new()));
+        self.groups_mut().for_each(|it| it.usage.unshared = Some(SortedMap::new()));
         self.share_totals();
         Ok(())
     }

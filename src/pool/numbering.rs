@@ -2,13 +2,14 @@
 //!
 //! Invariant: a worker learns of a completion only for commands whose ids on the node it covers.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 
 use crate::command::{Command, PageOperation};
 use crate::event::Event;
 use crate::ids::{GroupId, LoadId, StoreId, WriteId};
 use crate::internal::hashed::HashMap;
 use crate::outbox::{Outbox, remove_sorted};
+use crate::sorted::SortedMap;
 
 /// The pending commands of one worker.
 #[derive(Debug, Default)]
@@ -17,7 +18,7 @@ pub(super) struct Numbering {
     stores: Pending<StoreId>,
     syncs: HashMap<GroupId, Syncs>,
     /// The worker's ids by the node's.
-    pub(super) loads: BTreeMap<LoadId, LoadId>,
+    pub(super) loads: SortedMap<LoadId, LoadId>,
 }
 
 #[derive(Debug, Default)]

@@ -6,7 +6,6 @@
 //! transfer or its connection has closed.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 
 use bytes::Bytes;
@@ -21,6 +20,7 @@ use crate::canary::inject_bug;
 use crate::command::{Report, Role};
 use crate::ids::{PeerId, Term, WriteId};
 use crate::outbox::Outbox;
+use crate::sorted::SortedSet;
 use crate::subject::Subject;
 use crate::time::{Duration, Time};
 use crate::wire::{VoteRequest, VoteResponse};
@@ -69,9 +69,9 @@ pub(super) struct Candidate {
     /// The lowest term whose leader the candidate may still follow, as long as it has no vote from
     /// another member.
     fallback_term: Option<Term>,
-    granted: BTreeSet<PeerId>,
+    granted: SortedSet<PeerId>,
     /// Votes from members with an empty log, which they may have lost (nats-server defect 7038).
-    granted_empty: BTreeSet<PeerId>,
+    granted_empty: SortedSet<PeerId>,
 }
 
 impl Candidate {
@@ -97,7 +97,7 @@ impl Candidate {
 
     /// Whether the candidate has votes from a quorum of members with a log, or from every member.
     pub(super) fn has_won(&self, members: &Members) -> bool {
-        let responded = self.granted.union(&self.granted_empty).count();
+        let responded = self.granted.len() + self.granted_empty.difference(&self.granted).count();
         self.own_vote.is_none()
             && (self.granted.len() >= members.quorum() || responded >= members.size())
     }
@@ -151,8 +151,8 @@ impl Raft {
             shortest,
             own_vote: Some(own_vote),
             fallback_term,
-            granted: BTreeSet::new(),
-            granted_empty: BTreeSet::new(),
+            granted: SortedSet::new(),
+            granted_empty: SortedSet::new(),
         });
         self.report_role(context.out, Role::Candidate);
         let voters = self.others().clone();

@@ -6,7 +6,7 @@
 //! load. A full one need not wait while the [`Window`] has room. Only entries of the leader's own
 //! term count towards a commit (Raft paper, section 5.4.2).
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -27,6 +27,7 @@ use crate::command::{Command, Destination, Report, Role};
 use crate::ids::{Index, PeerId, Term};
 use crate::limits::Limits;
 use crate::outbox::Outbox;
+use crate::sorted::SortedMap;
 use crate::subject::{self, Subject};
 use crate::time::{Duration, Time};
 use crate::wake::Wake;
@@ -42,7 +43,7 @@ pub(super) struct Leader {
     /// The first record of this leadership. Earlier records were inherited.
     pub(super) first_index: Index,
     pub(super) since: Time,
-    pub(super) peers: BTreeMap<PeerId, Progress>,
+    pub(super) peers: SortedMap<PeerId, Progress>,
     /// Unsent proposals, in append entries within the size limit. The last one is still open.
     waiting: VecDeque<Waiting>,
     waiting_bytes: u64,
@@ -73,9 +74,9 @@ pub(super) struct Leader {
     /// The newest log end reported by a non-member that asked whether its replica is still needed.
     pub(super) removed_replica_end: Position,
     /// The time of each learner's last announcement.
-    pub(super) learners: BTreeMap<PeerId, Time>,
+    pub(super) learners: SortedMap<PeerId, Time>,
     /// Each replica's unanswered request for the commit index.
-    pub(super) questions: BTreeMap<PeerId, Question>,
+    pub(super) questions: SortedMap<PeerId, Question>,
     /// The recipients of append entries: the other members, `joining`, `leaving` and `learners`.
     pub(super) recipients: Arc<[PeerId]>,
 }

@@ -1,10 +1,9 @@
 //! The pending reads of log records and snapshot data. The result of a cancelled one is ignored.
 
-use alloc::collections::BTreeMap;
-
 use super::Env;
 use crate::command::SnapshotFile;
 use crate::ids::{ByteCount, CheckpointId, Index, LoadId, PeerId};
+use crate::sorted::SortedMap;
 use crate::wire::SnapshotId;
 
 /// The purpose of a load of log records or snapshot data.
@@ -51,7 +50,7 @@ pub(crate) enum Load {
 /// Pending loads, each with its purpose.
 #[derive(Debug, Default)]
 pub(crate) struct Loads {
-    pending: BTreeMap<LoadId, Load>,
+    pending: SortedMap<LoadId, Load>,
 }
 
 impl Loads {

@@ -6,7 +6,7 @@
 //! 4.1). Two changes are never in progress at once, so every majority before a change overlaps
 //! every majority after it.
 
-use alloc::collections::{BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -18,6 +18,7 @@ use super::{DropReason, Log, Members};
 use crate::command::Report;
 use crate::ids::{Index, PeerId};
 use crate::limits::Limits;
+use crate::sorted::SortedSet;
 use crate::wire::{AppendEntry, EntryKind, Fault, NamedPeer, PeerState, VoteRequest, WireError};
 
 /// The member sets of the log's base and of each change in the log. The last one is in effect.
@@ -113,7 +114,7 @@ impl Membership {
     /// Every peer that is a member at the base or at any record of the log.
     pub(super) fn ever(&self) -> impl Iterator<Item = PeerId> + '_ {
         let changed = self.changes.iter().flat_map(|(_, members)| members.iter());
-        self.base.iter().chain(changed).collect::<BTreeSet<_>>().into_iter()
+        self.base.iter().chain(changed).collect::<SortedSet<_>>().into_iter()
     }
 
     /// The index of the last change in the log, or zero if there is none.

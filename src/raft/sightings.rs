@@ -1,8 +1,7 @@
 //! What a member has seen that its census must look into, and which leaders it does not believe yet.
 
-use alloc::collections::BTreeSet;
-
 use crate::ids::PeerId;
+use crate::sorted::SortedSet;
 use crate::time::Time;
 
 #[derive(Debug, Default)]
@@ -16,7 +15,7 @@ pub(crate) struct Sightings {
     /// The leader whose messages a forked member ignores.
     leader: Option<PeerId>,
     /// The servers that knew no leader at their last response to the census.
-    leaderless: BTreeSet<PeerId>,
+    leaderless: SortedSet<PeerId>,
     /// The time until which a leader's message may be older than this member's start.
     doubts_until: Time,
 }

@@ -1,12 +1,11 @@
 //! What a replica's disk, its assignment and its peers show, and what follows directly from that.
 
-use alloc::collections::BTreeMap;
-
 use super::Incarnation;
 use super::verdict::View;
 use crate::ids::{Index, PeerId, Term};
 use crate::internal::cluster_facts::ClusterFacts;
 use crate::limits::Timers;
+use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wire::control::recovery::Replica;
 
@@ -124,7 +123,7 @@ pub(crate) struct Assignment<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Findings<'a> {
     /// The states of the servers that respond, including this one. All held at one time.
-    pub(crate) replicas: &'a BTreeMap<PeerId, Replica>,
+    pub(crate) replicas: &'a SortedMap<PeerId, Replica>,
     /// The time since any replica knew a leader.
     pub(crate) leaderless_for: Duration,
     /// The time since a state changed, other than its term.
@@ -168,13 +167,13 @@ pub(crate) struct Vacancy {
 
 impl<'a> Facts<'a> {
     /// The replicas as seen with every server that may be a member.
-    pub(crate) fn view(&self, replicas: &'a BTreeMap<PeerId, Replica>) -> View<'a> {
+    pub(crate) fn view(&self, replicas: &'a SortedMap<PeerId, Replica>) -> View<'a> {
         let servers = self.assignment.map_or(&self.cluster.servers[..], |it| it.servers);
         View { servers, ..self.view_of_members(replicas) }
     }
 
     /// Like `view`, with only the servers that a log or the assignment names.
-    pub(crate) fn view_of_members(&self, replicas: &'a BTreeMap<PeerId, Replica>) -> View<'a> {
+    pub(crate) fn view_of_members(&self, replicas: &'a SortedMap<PeerId, Replica>) -> View<'a> {
         View {
             me: self.me,
             replicas,

@@ -2,17 +2,16 @@
 //!
 //! `docs/design/recovery.md` has the arguments.
 
-use alloc::collections::{BTreeMap, BTreeSet};
-
 use super::Incarnation;
 use crate::ids::{Index, PeerId, Term};
+use crate::sorted::{SortedMap, SortedSet};
 use crate::wire::control::recovery::{Condition, Replica};
 
 /// The state of a group's replicas at one time, and what the local server knows besides.
 pub(crate) struct View<'a> {
     pub(crate) me: PeerId,
     /// The servers that respond, including this one.
-    pub(crate) replicas: &'a BTreeMap<PeerId, Replica>,
+    pub(crate) replicas: &'a SortedMap<PeerId, Replica>,
     /// The servers that may be members although no surviving log names them.
     pub(crate) servers: &'a [PeerId],
     /// The members that the meta group wants; `None` for a configured group.
@@ -109,7 +108,7 @@ impl View<'_> {
     }
 
     /// The servers that may have voted or acknowledged.
-    pub(crate) fn electorate(&self) -> BTreeSet<PeerId> {
+    pub(crate) fn electorate(&self) -> SortedSet<PeerId> {
         let newest = self.existing().max_by_key(|(_, it)| it.end());
         let logs = newest.into_iter().chain(self.best_intact(|_| true));
         let named = logs.flat_map(|(_, it)| it.members.iter().chain(&it.previous_members));

@@ -1,6 +1,5 @@
 //! Performs the tasks for the groups that this node leads, each at most once.
 
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 
 use bytes::Bytes;
@@ -16,6 +15,7 @@ use crate::groups::group::StateMachine;
 use crate::groups::routing::Taken;
 use crate::ids::{GroupId, GroupName, Index, PeerId, RequestId};
 use crate::jetstream::Accounts;
+use crate::sorted::SortedMap;
 use crate::time::Time;
 use crate::wire::ApiError;
 
@@ -25,13 +25,13 @@ const MAX_CALLERS: usize = 4096;
 #[derive(Debug)]
 pub(super) struct Callee {
     pub(super) run: u64,
-    taken: BTreeMap<(PeerId, u64), Taken>,
+    taken: SortedMap<(PeerId, u64), Taken>,
     /// The requests that their groups have yet to decide. Each group limits its own.
-    submitted: BTreeMap<RequestId, (Sender, GroupId, Next)>,
+    submitted: SortedMap<RequestId, (Sender, GroupId, Next)>,
     /// The tasks that wait for a state machine, with the record of a proposal.
-    serving: BTreeMap<RequestId, (Sender, GroupId, Option<Index>)>,
+    serving: SortedMap<RequestId, (Sender, GroupId, Option<Index>)>,
     /// The number of those for each group, and the time since which it has completed none.
-    backlogs: BTreeMap<GroupId, (usize, Time)>,
+    backlogs: SortedMap<GroupId, (usize, Time)>,
     pub(super) exchanges: Exchanges,
     review_at: Option<Time>,
 }
@@ -75,7 +75,7 @@ impl Callee {
         let sender = Sender { peer, ticket };
         if peer != groups.me {
             if self.taken.len() >= MAX_CALLERS {
-                (self.run, self.taken) = (self.run.wrapping_add(1), BTreeMap::new());
+                (self.run, self.taken) = (self.run.wrapping_add(1), SortedMap::new());
             }
             if run != self.run {
                 // This may be the duplicate of a task that an earlier run has performed.

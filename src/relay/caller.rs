@@ -2,7 +2,6 @@
 //!
 //! Invariant: a task that may have had an effect is never sent again, and its only error is `Unknown`.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use super::lookup::{Found, find};
@@ -13,6 +12,7 @@ use crate::event::{Address, Request, Routed, Task};
 use crate::groups::Groups;
 use crate::ids::{GroupName, PeerId, RequestId};
 use crate::jetstream::Accounts;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::time::Time;
 use crate::wire::ApiError;
 use crate::wire::control::Unfit;
@@ -24,13 +24,13 @@ pub(super) struct Caller {
     number: u64,
     serial: u64,
     /// The calls by number, which is also the order in which their time ends.
-    calls: BTreeMap<u64, Call>,
+    calls: SortedMap<u64, Call>,
     bytes: u64,
     /// The call of each attempt in progress, by serial number.
-    attempts: BTreeMap<u64, u64>,
-    routes: BTreeMap<Address, Route>,
+    attempts: SortedMap<u64, u64>,
+    routes: SortedMap<Address, Route>,
     /// The address of each route's search.
-    pub(super) searches: BTreeMap<u64, Address>,
+    pub(super) searches: SortedMap<u64, Address>,
     /// The time at which to go on with the routes that wait, and to look for silent servers.
     review_at: Option<Time>,
     meta: MetaRead,
@@ -52,7 +52,7 @@ struct Call {
 #[derive(Debug, Default)]
 struct Route {
     /// The calls that wait for a leader.
-    queued: BTreeSet<u64>,
+    queued: SortedSet<u64>,
     /// The group that the address named last, and the number of the search for its leader.
     group: Option<(GroupName, u64)>,
     /// The other server that leads, with its run.
@@ -148,7 +148,7 @@ impl Caller {
             return;
         }
         let known = found.replica().and_then(|it| it.other_leader);
-        let mut servers = BTreeSet::from_iter(found.servers().into_iter().chain(known));
+        let mut servers = SortedSet::from_iter(found.servers().into_iter().chain(known));
         // A server that is not a member does not learn of new members.
         servers.extend(groups.peers.keys().filter(|_| matches!(found, Found::Configured(_))));
         servers.remove(&groups.me);

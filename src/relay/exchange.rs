@@ -2,7 +2,6 @@
 //!
 //! Each has an inbox whose replies never reach the NATS connection.
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -16,6 +15,7 @@ use crate::event::{ClientEvent, ClientMessage, Task};
 use crate::groups::Groups;
 use crate::ids::{GroupId, Term};
 use crate::jetstream::Accounts;
+use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wire::{AckSubject, ApiError, ClientInfo};
 
@@ -25,7 +25,7 @@ pub(super) struct Exchanges {
     /// that earlier leaders have recorded.
     prefix: String,
     last: u64,
-    open: BTreeMap<Bytes, Exchange>,
+    open: SortedMap<Bytes, Exchange>,
 }
 
 #[derive(Debug)]
@@ -101,7 +101,7 @@ fn request(
 
 impl Exchanges {
     pub(super) fn new(run: u64) -> Self {
-        Self { prefix: format!("_INBOX.jetwake-{run:016x}."), last: 0, open: BTreeMap::new() }
+        Self { prefix: format!("_INBOX.jetwake-{run:016x}."), last: 0, open: SortedMap::new() }
     }
 
     pub(super) fn is_empty(&self) -> bool {

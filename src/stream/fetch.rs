@@ -2,7 +2,7 @@
 //!
 //! The store reads ranges. A fetch covers its sequences with few of them, and collects the results.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use crate::command::Message;
 use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{GroupId, LoadId, Sequence};
+use crate::sorted::SortedMap;
 use crate::wire::ApiError;
 
 /// Maximum bytes of unwanted messages that a range includes to reach the next wanted one.
@@ -61,9 +62,9 @@ struct Fetch {
 /// A stream's fetches. Each reader limits its own.
 #[derive(Debug, Default)]
 pub(super) struct Fetches {
-    waiting: BTreeMap<LoadId, Fetch>,
+    waiting: SortedMap<LoadId, Fetch>,
     /// For each read of the store, its fetch and the end of its range.
-    loads: BTreeMap<LoadId, (LoadId, Sequence)>,
+    loads: SortedMap<LoadId, (LoadId, Sequence)>,
     done: VecDeque<Fetched>,
 }
 

@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 
 use super::Stream;
 use crate::ids::{PeerId, Sequence};
+use crate::sorted::sort_by_key;
 use crate::time::Time;
 use crate::wire::{GoTime, StreamConfig, StreamInfoState};
 
@@ -89,7 +90,7 @@ impl StreamConfig {
         let mut peers = members.to_vec();
         let position = |peer: &PeerId| listed.find(&format!("{peer}"));
         peers.retain(|peer| position(peer).is_some());
-        peers.sort_by_key(position);
+        sort_by_key(&mut peers, position);
         peers
     }
 

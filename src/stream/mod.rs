@@ -66,7 +66,7 @@ mod transform;
 pub(crate) mod turn;
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -79,6 +79,7 @@ use crate::context::Context;
 use crate::event::{Damage, LostMessages, StoredMessage};
 use crate::ids::{GroupId, GroupName, Index, LoadId, PeerId, Sequence, StoreId, Term};
 use crate::raft::Position;
+use crate::sorted::SortedSet;
 use crate::subject::Subject;
 use crate::subject_transform::Transform;
 use crate::time::{Time, WallClock};
@@ -152,7 +153,7 @@ pub struct Stream {
     /// Whether the stream's account has no JetStream, so that it neither copies nor fires schedules.
     pub(crate) is_suspended: bool,
     /// Servers that announced that they cannot read binary snapshots.
-    legacy: BTreeSet<PeerId>,
+    legacy: SortedSet<PeerId>,
     /// A counter that grows whenever `config` changes.
     pub(crate) revision: u64,
     leadership: Option<Box<Leadership>>,
@@ -356,7 +357,7 @@ impl Stream {
             lost_in_rescue: None,
             gaps_through: Index::ZERO,
             is_suspended: false,
-            legacy: BTreeSet::new(),
+            legacy: SortedSet::new(),
             revision: 0,
             leadership: None,
             origins: origins::Origins::default(),

@@ -9,7 +9,6 @@
 //! `server/stream.go`.
 
 use alloc::borrow::ToOwned;
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -23,6 +22,7 @@ use crate::command::StoreChange;
 use crate::event::StoreMark;
 use crate::ids::{PeerId, Sequence};
 use crate::outbox::Outbox;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::time::Time;
 use crate::wire::{
     ApiError, SourceConsumer, SourceState, SourceStates, StreamConfig, StreamInfo, StreamSource,
@@ -89,7 +89,7 @@ pub(crate) struct Progress {
 #[derive(Debug, Default)]
 pub(crate) struct Origins {
     /// By [`source_key`], the last stored sequence and the identity of the origin that had it.
-    positions: BTreeMap<Vec<u8>, (Sequence, Vec<u8>)>,
+    positions: SortedMap<Vec<u8>, (Sequence, Vec<u8>)>,
     /// On the leader, the progress of the mirror or of each source, in the configuration's order.
     pub(crate) progress: Vec<Progress>,
     /// Whether this replica leads a mirror that has come close to its origin.
@@ -144,7 +144,7 @@ impl Origins {
         if first {
             self.positions.clear();
         } else if self.positions.len() > MAX_UNCONFIGURED {
-            let keys: BTreeSet<Vec<u8>> = config.source_keys().map(String::into_bytes).collect();
+            let keys: SortedSet<Vec<u8>> = config.source_keys().map(String::into_bytes).collect();
             let letters = letters::ORIGIN.as_bytes();
             self.positions.retain(|key, _| keys.contains(key) || key.starts_with(letters));
         }

@@ -7,8 +7,6 @@
 //!
 //! Upstream: removes replicas once the other members' logs are current (pull request 8460).
 
-use alloc::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 
 use super::Stream;
@@ -18,6 +16,7 @@ use crate::context::Context;
 use crate::ids::{GroupName, Index, PeerId, Sequence};
 use crate::limits::Limits;
 use crate::outbox::Outbox;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::subject::Subject;
 use crate::time::{Duration, Time};
 use crate::wire::{CatchupState, SyncRequest};
@@ -26,11 +25,11 @@ use crate::wire::{CatchupState, SyncRequest};
 #[derive(Debug, Default)]
 pub(super) struct PeerCompleteness {
     /// The last record through which each peer had every message.
-    complete_through: BTreeMap<PeerId, Index>,
+    complete_through: SortedMap<PeerId, Index>,
     /// The outstanding query to each peer.
-    queries: BTreeMap<PeerId, Query>,
+    queries: SortedMap<PeerId, Query>,
     /// Peers whose catchup requests showed that they are jetwake nodes.
-    jetwake_peers: BTreeSet<PeerId>,
+    jetwake_peers: SortedSet<PeerId>,
     /// Whether this leader can read its own messages.
     pub(super) own: StoreCheck,
 }

@@ -1,7 +1,6 @@
 //! Client reads from this replica.
 
 use alloc::borrow::Cow;
-use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
@@ -14,6 +13,7 @@ use crate::context::Context;
 use crate::event::{Failure, StoredMessage};
 use crate::ids::{ByteCount, LoadId, RequestId, Sequence};
 use crate::limits::Limits;
+use crate::sorted::SortedMap;
 use crate::subject;
 use crate::time::Time;
 use crate::wire::{ApiError, PublishAckTemplate, StreamMessage, WireError};
@@ -24,7 +24,7 @@ const MAX_PENDING_READS: usize = 1024;
 /// The reads that wait for the store.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    requests: BTreeMap<LoadId, (RequestId, ByteCount)>,
+    requests: SortedMap<LoadId, (RequestId, ByteCount)>,
     /// The reads that wait for the rest of a record.
     postponed: Vec<(RequestId, Query<'static>)>,
     pub(super) fetches: Fetches,

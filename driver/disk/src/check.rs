@@ -7,7 +7,6 @@ mod groups;
 mod replica;
 mod unapplied;
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -16,6 +15,7 @@ use bytes::Bytes;
 use jetwake::command::LogChange;
 use jetwake::event::{Damage, Failure};
 use jetwake::ids::Index;
+use jetwake::sorted::SortedSet;
 
 pub use self::groups::{discard, export};
 pub use self::replica::{ReplicaSummary, StreamReplica};
@@ -115,7 +115,7 @@ pub fn check_encrypted(
     let mut reader = Reader::new(volume, state.seed);
     let assignments = Assignments::read(&mut reader, &state).map_err(into_error)?;
     let mut walk =
-        Walk { reader, assignments, copy: copy.transpose()?, checked, used: BTreeSet::new() };
+        Walk { reader, assignments, copy: copy.transpose()?, checked, used: SortedSet::new() };
     state.groups.values().try_for_each(|group| walk.group(group)).map_err(into_error)?;
     for kept in state.preserved.iter().filter(|kept| restored.segments.contains_key(kept)) {
         let still = if walk.used.contains(kept) { "is still in use" } else { "is not in use" };
@@ -164,7 +164,7 @@ struct Walk {
     copy: Option<Engine>,
     checked: Checked,
     /// The segments that data refers to.
-    used: BTreeSet<u32>,
+    used: SortedSet<u32>,
 }
 
 impl Walk {

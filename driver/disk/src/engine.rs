@@ -20,7 +20,6 @@ mod start;
 mod survey;
 mod verify;
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -28,6 +27,7 @@ use jetwake::command::{Command, StoreChange};
 use jetwake::event::{AsideCopy, Event, Failure};
 use jetwake::ids::{GroupId, GroupName, Sequence, StoreId, WriteId};
 use jetwake::memory::MemoryDisk;
+use jetwake::sorted::SortedMap;
 use jetwake::time::Time;
 use jetwake::wire::StorageType;
 use tokio::time::Instant;
@@ -151,7 +151,7 @@ struct Waiting {
     /// The last log write.
     written: Option<WriteId>,
     /// The first log write of each group with file storage.
-    unsynced: BTreeMap<GroupId, WriteId>,
+    unsynced: SortedMap<GroupId, WriteId>,
     /// Whether there is a log write of a memory group.
     in_memory: bool,
     /// The last store write.
@@ -165,9 +165,9 @@ pub(crate) struct Engine {
     out: Outputs,
     state: State,
     /// The number of each group in `state`.
-    numbers: BTreeMap<String, u64>,
+    numbers: SortedMap<String, u64>,
     next_number: u64,
-    open: BTreeMap<GroupId, Open>,
+    open: SortedMap<GroupId, Open>,
     memory: MemoryDisk,
     writer: Writer,
     /// For the engine's own reads.

@@ -8,6 +8,7 @@ use bytes::{Buf, Bytes};
 use jetwake::event::Failure;
 use jetwake::ids::GroupName;
 use jetwake::limits::Limits;
+use jetwake::sorted::SortedMap;
 use jetwake::wire::{
     AppendEntry, ClientInfo, EntryKind, MetaOp, MetaSnapshot, NamedPeer, PeerState, RaftGroup,
     RaftSnapshot, StreamAssignment,
@@ -88,7 +89,7 @@ pub(crate) fn members(reader: &mut Reader, group: &Group) -> Result<Option<usize
 #[derive(Default)]
 pub(crate) struct Assignments {
     /// The number of servers of each group.
-    groups: BTreeMap<String, usize>,
+    groups: SortedMap<String, usize>,
     /// The account of each stream's group, unless it is the global one.
     accounts: BTreeMap<String, String>,
     /// Whether there is a meta group, and all its data is readable.

@@ -3,7 +3,6 @@
 //! Jobs run on other threads than the engine, so a slow read delays no write. The
 //! [pool](crate::read_pool) orders them, so that a segment outlives every read that was planned for it.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::mpsc::Sender;
@@ -13,6 +12,7 @@ use bytes::Bytes;
 use jetwake::command::Place;
 use jetwake::event::{Damage, Damaged, Event, Failure, LostMessages, StoredMessage, StoredSummary};
 use jetwake::ids::{GroupId, LoadId, Sequence};
+use jetwake::sorted::SortedSet;
 
 use crate::LOG;
 use crate::blocks::{Block, MIN_PIECEWISE, PIECE, Run, Table, decode_summary, decode_table};
@@ -137,7 +137,7 @@ pub(crate) struct Reader {
     is_assistant: bool,
     pages: Pages,
     /// The segments whose read errors have outlasted [`MAX_PAUSES`].
-    unreadable: BTreeSet<u32>,
+    unreadable: SortedSet<u32>,
     /// Receives each piece of corrupt data.
     pub(crate) corrupt: Option<Sender<Extent>>,
     /// Whether it writes restored sectors again. Only the reader that overwrites erased messages
@@ -154,7 +154,7 @@ impl Reader {
             seed,
             cache: Arc::default(),
             is_assistant: false,
-            unreadable: BTreeSet::new(),
+            unreadable: SortedSet::new(),
             corrupt: None,
             rewrites: false,
         }

@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use jetwake::GroupId;
 use jetwake::node::health::Checkup;
+use jetwake_net::Compiled;
 use jetwake_net::text::printable;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -152,6 +153,18 @@ impl Inspector {
     /// Produces a page of nats-server's monitoring, if there is one of this name. An error is the
     /// body of a response whose status is its `status_code`.
     pub async fn page(&self, name: &str, options: &Value) -> Option<Result<Value, Value>> {
+        self.compiled_page(name, options).await
+    }
+
+    fn compiled_page<'a>(
+        &'a self,
+        name: &'a str,
+        options: &'a Value,
+    ) -> Compiled<'a, Option<Result<Value, Value>>> {
+        Box::pin(self.produce_page(name, options))
+    }
+
+    async fn produce_page(&self, name: &str, options: &Value) -> Option<Result<Value, Value>> {
         let (about, owned) = (self.about(), options.clone());
         let page = match name {
             "healthz"

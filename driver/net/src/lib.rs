@@ -12,6 +12,11 @@ pub mod randomness;
 pub mod text;
 pub mod transport;
 
+/// A future whose code is compiled once, in the crate that creates it and with that crate's optimizations.
+/// The body of an `async fn`, and every task that it spawns, is compiled in each crate that awaits it.
+#[doc(hidden)]
+pub type Compiled<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
 /// The `tracing` target of this crate, under the name that log filters already use.
 const LOG: &str = "jetwake_driver::transport";
 

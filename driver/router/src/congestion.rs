@@ -6,10 +6,10 @@
 //! * JetStream pauses for the subscriptions whose subscribers are all congested, on any node, and for
 //!   those behind a route that its deliveries have filled.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::mem::{replace, take};
 
 use jetwake::event::ClientEvent;
+use jetwake::sorted::{SortedMap, SortedSet};
 use slab::Slab;
 
 use crate::accounts::Space;
@@ -63,9 +63,9 @@ pub(crate) enum Wait {
 /// The bytes that were added to a route since it became congested.
 #[derive(Debug, Default)]
 pub(crate) struct Excess {
-    clients: BTreeMap<ConnectionId, usize>,
-    accounts: BTreeMap<Space, usize>,
-    deliveries: BTreeMap<Space, usize>,
+    clients: SortedMap<ConnectionId, usize>,
+    accounts: SortedMap<Space, usize>,
+    deliveries: SortedMap<Space, usize>,
 }
 
 /// The congestion of an entry's subscribers.
@@ -92,9 +92,9 @@ pub(crate) struct Pressure {
 #[derive(Debug, Default)]
 pub(crate) struct Congestion {
     pub(crate) pressure: Pressure,
-    pub(crate) stalled: BTreeSet<(Wait, ConnectionId)>,
+    pub(crate) stalled: SortedSet<(Wait, ConnectionId)>,
     /// The entries that the node or the routes know as congested.
-    entries: BTreeSet<usize>,
+    entries: SortedSet<usize>,
 }
 
 impl Congestion {

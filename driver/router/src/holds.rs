@@ -3,11 +3,11 @@
 //! Invariant: JetStream gets each kept message at most once, and in its sender's order. Clients that
 //! subscribe to its subject get it without delay. Only the rest of an atomic batch that has begun passes.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use jetwake::event::{ClientEvent, ClientMessage};
+use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::stream::header_field;
 use jetwake::subject::is_valid_filter;
 use jetwake::{FilterTree, Time};
@@ -41,18 +41,18 @@ struct Hold {
     messages: Vec<Kept>,
     bytes: usize,
     /// The ids of the atomic batches that begin among those messages.
-    batches: BTreeSet<Bytes>,
+    batches: SortedSet<Bytes>,
 }
 
 /// The holds of all servers' leaders.
 #[derive(Debug, Default)]
 pub(crate) struct Holds {
     /// By their numbers, which are in the order of their beginnings and of their deadlines.
-    all: BTreeMap<u64, Hold>,
+    all: SortedMap<u64, Hold>,
     last_number: u64,
-    numbers: BTreeMap<(Space, Bytes), u64>,
+    numbers: SortedMap<(Space, Bytes), u64>,
     /// The numbers of the holds for each subject filter.
-    filters: BTreeMap<Space, FilterTree<BTreeSet<u64>>>,
+    filters: SortedMap<Space, FilterTree<SortedSet<u64>>>,
     /// The local node's holds that it does not know as begun everywhere, oldest first.
     unconfirmed: Vec<(Barrier, Space, String)>,
     bytes: usize,

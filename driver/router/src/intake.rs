@@ -7,11 +7,11 @@
 //! Invariant: no client can keep a turn. After [`TURN`] it goes on without one, unless it waits for
 //! the local node, which pauses only for a limited time.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
 use std::time::Duration;
 
 use jetwake::Time;
+use jetwake::sorted::{SortedMap, SortedSet};
 use slab::Slab;
 
 use crate::Limits;
@@ -61,15 +61,15 @@ impl Turn {
 #[derive(Debug, Default)]
 struct Line {
     running_bytes: usize,
-    waiting: BTreeMap<u64, ConnectionId>,
+    waiting: SortedMap<u64, ConnectionId>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Intake {
-    lines: BTreeMap<LineId, Line>,
+    lines: SortedMap<LineId, Line>,
     /// The lines in which a turn may be able to start.
     changed: Vec<LineId>,
-    ends: BTreeSet<(Time, ConnectionId)>,
+    ends: SortedSet<(Time, ConnectionId)>,
     last_key: u64,
 }
 

@@ -1,12 +1,13 @@
 //! The router's interface to its own node's JetStream, for which it stands in for a leaf connection.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::mem::{replace, take};
 
 use bytes::{Bytes, BytesMut};
 use jetwake::Time;
 use jetwake::command::ClientCommand;
 use jetwake::event::{ClientEvent, ClientMessage};
+use jetwake::sorted::SortedSet;
 
 use crate::Router;
 use crate::accounts::Space;
@@ -38,7 +39,7 @@ pub(crate) struct NodeQueue {
     alerts: VecDeque<ClientEvent>,
     gets: GetLane,
     /// The routes that must drain before the node gets more than alerts.
-    pub(crate) held_by: BTreeSet<ConnectionId>,
+    pub(crate) held_by: SortedSet<ConnectionId>,
     /// Whether the queue has reached its mark, and has not fallen to half of that since.
     is_full: bool,
     /// Whether the other nodes know the queue as full.

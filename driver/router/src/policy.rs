@@ -2,9 +2,9 @@
 //!
 //! Upstream: `canSubscribe`, `checkDenySub` and `pubAllowed` in `client.go`.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
+use jetwake::sorted::SortedMap;
 use jetwake::subject::{is_subset, matches};
 use jetwake::{FilterTree, Time};
 
@@ -105,7 +105,7 @@ impl Policy {
 /// that address in use.
 #[derive(Debug, Default)]
 pub(crate) struct Policies {
-    known: BTreeMap<usize, Weak<Policy>>,
+    known: SortedMap<usize, Weak<Policy>>,
     prune_at: usize,
 }
 
@@ -126,7 +126,7 @@ impl Policies {
 #[derive(Debug, Default)]
 pub(crate) struct Responses {
     /// The expiry and the remaining uses of each.
-    open: BTreeMap<Box<[u8]>, (Time, u64)>,
+    open: SortedMap<Box<[u8]>, (Time, u64)>,
     prune_at: usize,
     pub(crate) bytes: usize,
 }

@@ -6,8 +6,9 @@
 //!
 //! Invariant: a node that has used up its room, or has lost it, gets a new one once no node is full.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
+
+use jetwake::sorted::{SortedMap, SortedSet};
 
 use crate::accounts::Space;
 use crate::{ConnectionId, Limits};
@@ -35,7 +36,7 @@ struct Account {
     /// Whether the other nodes know it as full here.
     is_full: bool,
     /// The routes to the nodes on which it is full.
-    full_routes: BTreeSet<ConnectionId>,
+    full_routes: SortedSet<ConnectionId>,
     grant: Grant,
 }
 
@@ -49,9 +50,9 @@ pub(crate) enum News {
 
 #[derive(Debug, Default)]
 pub(crate) struct Rooms {
-    accounts: BTreeMap<Space, Account>,
+    accounts: SortedMap<Space, Account>,
     /// The accounts that may have news.
-    changed: BTreeSet<Space>,
+    changed: SortedSet<Space>,
 }
 
 impl Account {

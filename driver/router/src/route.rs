@@ -3,11 +3,11 @@
 //! A route never drops a frame. If it cannot keep up, it is closed, both sides forget each other's
 //! subscriptions, and the next route begins with all of them.
 
-use std::collections::BTreeSet;
 use std::mem::take;
 use std::time::Duration;
 
 use jetwake::Time;
+use jetwake::sorted::SortedSet;
 use jetwake::subject::is_valid_filter;
 
 use crate::Router;
@@ -36,9 +36,9 @@ pub(crate) struct Route {
     /// Likewise for WebSocket clients.
     websocket_address: String,
     /// The entries in which the other node has subscribers.
-    pub(crate) entries: BTreeSet<usize>,
+    pub(crate) entries: SortedSet<usize>,
     /// The accounts of which the other node's JetStream takes no more for now.
-    pub(crate) full: BTreeSet<Space>,
+    pub(crate) full: SortedSet<Space>,
     pub(crate) excess: Excess,
     /// The last barrier that the other node has passed, if it knows barriers.
     pub(crate) confirmed: Option<u64>,

@@ -4,7 +4,7 @@
 //! its subscriptions afterwards, so the table never changes during a lookup. It removes a large
 //! number in steps.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::mem::take;
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use jetwake::Time;
 use jetwake::event::ClientEvent;
 use jetwake::ids::ByteCount;
 use jetwake::random::Random;
+use jetwake::sorted::{SortedMap, SortedSet};
 use slab::Slab;
 
 use crate::accounts::Accounts;
@@ -93,7 +94,7 @@ pub struct Router {
     pub(crate) table: Table,
     pub(crate) connections: Slab<Connection>,
     /// The open route to each other node.
-    pub(crate) routes: BTreeMap<String, ConnectionId>,
+    pub(crate) routes: SortedMap<String, ConnectionId>,
     pub(crate) accounts: Accounts,
     pub(crate) has_node: bool,
     pub(crate) is_node_withdrawn: bool,
@@ -103,7 +104,7 @@ pub struct Router {
     /// The queue of each account that has JetStream, by its number.
     pub(crate) node: Vec<NodeQueue>,
     /// The numbers of those that are not empty.
-    pub(crate) busy_accounts: BTreeSet<u32>,
+    pub(crate) busy_accounts: SortedSet<u32>,
     pub(crate) policies: Policies,
     pub(crate) denials: Vec<String>,
     pub(crate) memory: ClientMemory,
@@ -124,7 +125,7 @@ pub struct Router {
     /// The closed connections that still have subscriptions.
     doomed: Vec<ConnectionId>,
     ready: VecDeque<ConnectionId>,
-    timers: BTreeSet<(Time, ConnectionId)>,
+    timers: SortedSet<(Time, ConnectionId)>,
     last_number: u64,
 }
 
@@ -139,7 +140,7 @@ impl Router {
             holds: Holds::default(),
             barrier: Barrier(0),
             node: vec![NodeQueue::default()],
-            busy_accounts: BTreeSet::new(),
+            busy_accounts: SortedSet::new(),
             policies: Policies::default(),
             denials: Vec::new(),
             memory: ClientMemory::default(),
@@ -155,7 +156,7 @@ impl Router {
             random: Random::new(seed),
             table: Table::default(),
             connections: Slab::new(),
-            routes: BTreeMap::new(),
+            routes: SortedMap::new(),
             requests: Requests::default(),
             events: Events::default(),
             is_lame_duck: false,
@@ -164,7 +165,7 @@ impl Router {
             matched: Vec::new(),
             doomed: Vec::new(),
             ready: VecDeque::new(),
-            timers: BTreeSet::new(),
+            timers: SortedSet::new(),
             last_number: 0,
         };
         router.configure_accounts();

@@ -1,9 +1,8 @@
 //! The subscriptions of the whole cluster, by subject and queue group.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use jetwake::FilterTree;
+use jetwake::sorted::SortedMap;
 use slab::Slab;
 
 use crate::ConnectionId;
@@ -90,7 +89,7 @@ impl Subscription {
 #[derive(Debug, Default)]
 struct Queues {
     plain: Option<usize>,
-    groups: BTreeMap<Bytes, usize>,
+    groups: SortedMap<Bytes, usize>,
 }
 
 #[derive(Debug, Default)]
@@ -98,7 +97,7 @@ pub(crate) struct Table {
     pub(crate) entries: Slab<Entry>,
     pub(crate) subscriptions: Slab<Subscription>,
     /// The filters of each space. The value of a filter indexes `queues`.
-    filters: BTreeMap<Space, FilterTree<usize>>,
+    filters: SortedMap<Space, FilterTree<usize>>,
     queues: Slab<Queues>,
 }
 

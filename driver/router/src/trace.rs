@@ -3,10 +3,11 @@
 //! Each server publishes one event. If its JetStream receives the message, the router waits for the
 //! stream's verdict and includes it. Upstream: `msgtrace.go`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use jetwake::Time;
+use jetwake::sorted::SortedMap;
 use jetwake::stream::header_field;
 use jetwake::subject::is_valid_publish;
 use jetwake::wire::GoTime;
@@ -135,7 +136,7 @@ impl Router {
             .filter(|options| is_valid_publish(options.destination));
         let Some(TraceOptions { destination, is_dry_run }) = options else { return };
         let (lines, hop, mut header) =
-            (text(message.header), text(hop), BTreeMap::<_, Vec<_>>::new());
+            (text(message.header), text(hop), SortedMap::<_, Vec<_>>::new());
         for (name, value) in lines.lines().skip(1).filter_map(|line| line.split_once(':')) {
             header.entry(name).or_default().push(value.trim());
         }

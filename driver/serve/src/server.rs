@@ -3,7 +3,6 @@
 mod reloading;
 
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -50,9 +49,7 @@ pub struct Server {
     ended: mpsc::Receiver<ServeError>,
 }
 
-/// A future whose tasks are compiled with this crate's optimizations. An `async fn` and its tasks are
-/// compiled in the crate that awaits it.
-type Compiled<'a, T> = Pin<Box<dyn Future<Output = Result<T, ServeError>> + Send + 'a>>;
+type Compiled<'a, T> = jetwake_net::Compiled<'a, Result<T, ServeError>>;
 
 /// Runs a future on a new thread. The thread drops `guard` after everything that it has spawned.
 pub(crate) fn spawn<F: Future<Output = ()>>(

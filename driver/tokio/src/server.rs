@@ -23,7 +23,6 @@ mod forming;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
 use std::sync::Arc;
 
 use jetwake::command::Command;
@@ -33,6 +32,7 @@ use jetwake::ids::{ByteCount, GroupId, GroupName, PeerId};
 use jetwake::memory::MemoryDisk;
 use jetwake::node::{Node, Setup};
 use jetwake::wire::StorageType;
+use jetwake_net::Compiled;
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
 
@@ -87,10 +87,6 @@ pub enum StartError {
         why: std::io::Error,
     },
 }
-
-/// A future whose code is compiled in this crate, with this crate's optimizations. The body of an
-/// `async fn`, and every task that it spawns, would be compiled in each crate that awaits it.
-type Compiled<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The parts with which `jetwake-serve` makes a node into a NATS server.
 #[doc(hidden)]

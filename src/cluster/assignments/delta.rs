@@ -4,11 +4,11 @@
 //! once it has the whole batch.  The two share the memory of what neither has changed since.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 
 use super::{Assigned, AssignedConsumer, Assignments, Change, StreamKey};
+use crate::sorted::SortedMap;
 
 /// The most consumers with which a stream is shared after a consumer's change. The next change then
 /// copies their list.
@@ -24,7 +24,7 @@ pub(crate) enum Delta {
 impl Assigned {
     /// A copy with no consumer but this one.
     pub(crate) fn excerpt(&self, consumer: Option<&String>) -> Box<Self> {
-        let mut consumers = BTreeMap::new();
+        let mut consumers = SortedMap::new();
         consumers
             .extend(consumer.and_then(|it| Some((it.clone(), self.consumers.get(it)?.clone()))));
         let (assignment, offline) = (self.assignment.clone(), self.offline.clone());

@@ -4,7 +4,6 @@
 //! The census polls in rounds, and judges once every server that responds has repeated its state in
 //! a round that began after the last change of any.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -25,6 +24,7 @@ use crate::recovery::decide::{
 use crate::recovery::facts::Findings;
 use crate::recovery::verdict::{Remedy, Verdict};
 use crate::recovery::{Facts, Incarnation, Phase};
+use crate::sorted::{SortedMap, SortedSet, sort_by_key};
 use crate::stream::{Donor, Stream};
 use crate::time::{Duration, Time};
 use crate::wire::control::recovery::{Condition, Poll, Replica, Step};
@@ -46,9 +46,9 @@ pub(in crate::groups) struct Census {
     /// A poll's nonce is this random number plus its round.
     nonce: u64,
     round: u64,
-    pub(super) replicas: BTreeMap<PeerId, Replica>,
+    pub(super) replicas: SortedMap<PeerId, Replica>,
     /// The newest response of each other server.
-    responses: BTreeMap<PeerId, Moment>,
+    responses: SortedMap<PeerId, Moment>,
     /// The last change of `replicas`, other than of a term.
     changed: Moment,
     /// A server that has claimed a newer incarnation, or to lead beside a forked log. No local log need name it.
@@ -97,8 +97,8 @@ impl Census {
             next_round: now + context.timers.election_min,
             nonce: context.random.bits(),
             round: 0,
-            replicas: BTreeMap::new(),
-            responses: BTreeMap::new(),
+            replicas: SortedMap::new(),
+            responses: SortedMap::new(),
             changed: Moment { round: 0, time: now },
             informant: None,
             verify_until: Time::ZERO,
@@ -144,7 +144,7 @@ impl Census {
             Some(Donor { peer: *peer, last: Sequence::new(replica.stream?.last), log })
         };
         let mut donors: Vec<_> = self.responses.keys().filter_map(donor).collect();
-        donors.sort_by_key(|donor| core::cmp::Reverse(donor.last));
+        sort_by_key(&mut donors, |donor| core::cmp::Reverse(donor.last));
         donors
     }
 
@@ -318,7 +318,7 @@ impl Census {
     fn poll(&mut self, group: &Group, context: &mut Context<'_>) {
         self.round += 1;
         let raft = &group.raft;
-        let mut servers: BTreeSet<_> =
+        let mut servers: SortedSet<_> =
             facts(group, &context.pace.cluster).view(&self.replicas).electorate();
         servers
             .extend(self.informant.iter().chain(raft.others().iter()).chain(self.responses.keys()));

@@ -3,7 +3,6 @@
 //! Invariant: a copy that comes back is impaired, so it serves only as the survivor of a new incarnation.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use super::{MAX_LISTED, Superseded};
@@ -13,16 +12,17 @@ use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::ids::{GroupId, GroupName};
 use crate::recovery::Phase;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::wire::control::recovery::ListedCopy;
 
 #[derive(Debug, Default)]
 pub(in crate::groups) struct Copies {
-    by_group: BTreeMap<GroupName, Vec<AsideCopy>>,
+    by_group: SortedMap<GroupName, Vec<AsideCopy>>,
     /// Whether the driver owes a list, and whether the copies have changed since it was asked.
     is_listing: bool,
     is_stale: bool,
     /// The groups in [`Phase::Reinstating`].
-    due: BTreeSet<GroupId>,
+    due: SortedSet<GroupId>,
 }
 
 impl Copies {

@@ -17,6 +17,7 @@ use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
 use crate::ids::{GroupId, PeerId};
 use crate::raft::Health;
+use crate::sorted::sort_by;
 use crate::time::Time;
 use crate::wire::ClientInfo;
 use crate::wire::control::recovery::{Condition, HaltedReplica, StuckGroup, StuckReplica};
@@ -216,7 +217,7 @@ fn entry(groups: &Groups, group: &Group, census: &Census, name: String) -> Stuck
         }
     };
     let mut replicas: Vec<_> = servers.iter().map(replica).collect();
-    replicas.sort_by(|a, b| a.server.cmp(&b.server));
+    sort_by(&mut replicas, |a, b| a.server.cmp(&b.server));
     let (raft_group, survivor) = (group.raft.name().to_string(), groups.config.name.clone());
     StuckGroup { name, raft_group, kind: kind.into(), survivor, may_lose, replicas }
 }

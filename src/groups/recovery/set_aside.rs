@@ -3,7 +3,6 @@
 //!
 //! Invariant: a replica of an older incarnation is set aside, never erased, while its group exists.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
@@ -20,6 +19,7 @@ use crate::ids::{GroupId, GroupName, Index};
 use crate::recovery::decide::has_lost_replica;
 use crate::recovery::halt::Attempts;
 use crate::recovery::{Incarnation, Policy};
+use crate::sorted::{SortedMap, SortedSet};
 use crate::wire::control::Channel;
 
 /// The finding of a member that asks to be added again. It is stored, so its text must not change.
@@ -29,11 +29,11 @@ const FORMER_MEMBER: &str = "empty, because the group was rescued without this m
 #[derive(Debug, Default)]
 pub(crate) struct Superseded {
     /// The configured groups among them. Their predecessors' events may still arrive.
-    pub(crate) configured: BTreeSet<GroupId>,
+    pub(crate) configured: SortedSet<GroupId>,
     /// Those whose empty successors are being opened.
-    opening: BTreeMap<GroupName, Successor>,
+    opening: SortedMap<GroupName, Successor>,
     /// What the predecessors of the replicas that are being opened have tried against a halt.
-    tried: BTreeMap<GroupName, Attempts>,
+    tried: SortedMap<GroupName, Attempts>,
     /// The groups and names of the streams that ran here under the previous meta group.
     streams: Vec<(GroupName, String)>,
     /// Whether there was a previous meta group in this run.
@@ -103,7 +103,7 @@ impl Superseded {
             groups.add_group(id, NewGroup::from(config));
             groups.superseded.configured.insert(id);
             channels.into_iter().for_each(|channel| groups.listen(channel));
-            return Self::inherit(groups, *old);
+            return Self::inherit(groups, old.into_inner());
         }
         groups.out.push(Command::CloseGroup(id));
         let change = match groups.assigned.consumer_of(id) {

@@ -3,12 +3,13 @@
 //!
 //! A copy may outlive its message: the stream's index decides what exists.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 
 use bytes::Bytes;
 
 use crate::command::StoreChange;
 use crate::ids::{GroupId, Sequence};
+use crate::sorted::SortedMap;
 
 /// Maximum messages of a batch that is copied. A larger batch spreads the cost of its read.
 const MAX_BATCH: usize = 16;
@@ -24,7 +25,7 @@ type Key = (GroupId, Sequence);
 pub(crate) struct Recent {
     /// Maximum bytes.
     capacity: u64,
-    records: BTreeMap<Key, Bytes>,
+    records: SortedMap<Key, Bytes>,
     /// Each insertion and its bytes, which count until it leaves this queue.
     order: VecDeque<(Key, u64)>,
     bytes: u64,

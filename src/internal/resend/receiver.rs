@@ -1,6 +1,5 @@
 //! Holds the early parts of a catchup, and decides when to ask for the missing ones.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -8,6 +7,7 @@ use bytes::Bytes;
 use super::Part;
 use crate::ids::PeerId;
 use crate::limits::Limits;
+use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wire::resend::{Echo, Resend, Span};
 
@@ -63,7 +63,7 @@ pub(crate) struct Receiver<P = Part> {
     /// The position through which every missing part was requested.
     asked: u64,
     /// The early parts by their first position, each with its last.
-    early: BTreeMap<u64, (u64, P)>,
+    early: SortedMap<u64, (u64, P)>,
     early_bytes: u64,
     began: Time,
     /// The arrival of the last new part.
@@ -90,7 +90,7 @@ impl<P: Held> Receiver<P> {
             next,
             sent: 0,
             asked: 0,
-            early: BTreeMap::new(),
+            early: SortedMap::new(),
             early_bytes: 0,
             began: now,
             heard: None,

@@ -3,11 +3,10 @@
 //!
 //! Only streams near a limit are counted, so that other publishes skip this work.
 
-use alloc::collections::BTreeMap;
-
 use super::{AccountNumber, Stored, replace_part};
 use crate::limits::Limits;
 use crate::pace::Pace;
+use crate::sorted::SortedMap;
 
 /// A limit is near if it leaves less room than this.
 pub(crate) const MARGIN: u64 = 256 << 20;
@@ -16,7 +15,7 @@ pub(crate) const MARGIN: u64 = 256 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct Arrivals {
     pub(crate) node: [u64; 2],
-    accounts: BTreeMap<AccountNumber, [u64; 2]>,
+    accounts: SortedMap<AccountNumber, [u64; 2]>,
 }
 
 impl Arrivals {

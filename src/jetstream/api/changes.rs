@@ -8,7 +8,6 @@
 //! Upstream: `processStreamLeaderChange` and `processClusterDeleteStream` in
 //! `server/jetstream_cluster.go`.
 
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -25,6 +24,7 @@ use crate::groups::group::StateMachine;
 use crate::ids::GroupId;
 use crate::jetstream::link::{Asset, Deferred, Link, send_notice};
 use crate::jetstream::parts::Parts;
+use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wire::control::{EntryId, Notice, Reminder};
 use crate::wire::{
@@ -40,9 +40,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug, Default)]
 pub(super) struct Unreported {
     /// The changes to local groups, by group name.
-    changes: BTreeMap<String, Vec<Change>>,
+    changes: SortedMap<String, Vec<Change>>,
     /// On the meta leader, the responses in case the group's leader gives none, by reply subject.
-    fallbacks: BTreeMap<Bytes, (Time, ResponseType, Bytes)>,
+    fallbacks: SortedMap<Bytes, (Time, ResponseType, Bytes)>,
     creations: Creations,
     next_check: Option<Time>,
 }

@@ -5,12 +5,12 @@
 //! sends reminders, until a leader announces its response. It never responds in the leader's place,
 //! because it may have missed that announcement.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use crate::cluster::committed::{Committed, Operation};
 use crate::groups::Groups;
 use crate::jetstream::link::send_notice;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::time::{Duration, Time};
 use crate::wire::control::{EntryId, Notice, Reminder};
 
@@ -24,10 +24,10 @@ const MAX_CREATIONS: usize = 16_384;
 /// The recent creations.
 #[derive(Debug, Default)]
 pub(super) struct Creations {
-    awaited: BTreeMap<EntryId, Awaited>,
+    awaited: SortedMap<EntryId, Awaited>,
     /// Those with a response, since `rotated` and in the period before. An announcement can arrive
     /// before its entry is applied, and a reminder after the response.
-    reported: [BTreeSet<EntryId>; 2],
+    reported: [SortedSet<EntryId>; 2],
     rotated: Time,
 }
 

@@ -4,7 +4,6 @@
 //! them after it has subscribed. A nats-server cannot hold: a stream's leader then unsubscribes, and
 //! publishers get "no responders".
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -20,13 +19,14 @@ use crate::groups::succession::{Stage, Succession};
 use crate::ids::{GroupId, PeerId};
 use crate::internal::client_link::{API, Route};
 use crate::outbox::Outbox;
+use crate::sorted::SortedMap;
 use crate::wire::control::Revision;
 
 /// The groups whose successions an account's clients know of.
 #[derive(Debug, Default)]
 pub(super) struct Holds {
     /// Each with the name of its hold, if the servers can hold.
-    announced: BTreeMap<GroupId, Option<String>>,
+    announced: SortedMap<GroupId, Option<String>>,
 }
 
 /// Whether all servers can hold the requests for a group with these other members.

@@ -26,8 +26,6 @@ mod route;
 pub(crate) mod rules;
 mod streams;
 
-use alloc::collections::{BTreeMap, BTreeSet};
-
 use self::changes::Unreported;
 use self::holds::Holds;
 pub(super) use self::holds::note_held;
@@ -41,6 +39,7 @@ use super::parts::Parts;
 use crate::groups::Groups;
 use crate::groups::journal::Bookmark;
 use crate::ids::{GroupId, PeerId};
+use crate::sorted::{SortedMap, SortedSet};
 use crate::time::Time;
 use crate::wake::{Wake, earliest};
 
@@ -51,14 +50,14 @@ pub(super) struct Api {
     unreported: Unreported,
     holds: Holds,
     /// The state of each open group at its last review.
-    reviewed: BTreeMap<GroupId, Reviewed>,
+    reviewed: SortedMap<GroupId, Reviewed>,
     /// The groups that had an event since their last review.
-    changed: BTreeSet<GroupId>,
+    changed: SortedSet<GroupId>,
     bookmark: Bookmark,
     /// While there is no connection, the time of the next attempt to transfer leaderships.
     hand_over_at: Option<Time>,
     /// The peers without a connection, each with the time at which that knowledge expires.
-    disconnected: BTreeMap<PeerId, Time>,
+    disconnected: SortedMap<PeerId, Time>,
 }
 
 impl Api {

@@ -1,6 +1,5 @@
 //! Reads and installs the states of consumers, on their leaders.
 
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -11,6 +10,7 @@ use super::meta::is_restore;
 use crate::groups::Groups;
 use crate::groups::consumer::RESTORED_STATE;
 use crate::jetstream::link::Link;
+use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wire::control::Transfer;
 use crate::wire::{ConsumerState, EntryKind};
@@ -39,7 +39,7 @@ impl Backoff {
 
 /// The consumers of a stream whose leaders have yet to send their states.
 #[derive(Debug, Default)]
-pub(super) struct Survey(BTreeMap<String, Backoff>);
+pub(super) struct Survey(SortedMap<String, Backoff>);
 
 impl Survey {
     /// All consumers of a stream, except those that serve mirrors and sources.

@@ -17,7 +17,6 @@ mod removals;
 mod restore;
 mod send;
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 
@@ -35,6 +34,7 @@ use crate::ids::{GroupId, LoadId};
 use crate::internal::client_link::Route;
 use crate::outbox::Outbox;
 use crate::random::Random;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::time::{Duration, Time};
 
 /// Maximum backups that a node sends at a time, and maximum restores that it receives.
@@ -49,10 +49,10 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// A node's backups and restores. Each has a random id.
 #[derive(Debug, Default)]
 pub(super) struct Transfers {
-    backups: BTreeMap<String, Backup>,
-    restores: BTreeMap<String, Restore>,
+    backups: SortedMap<String, Backup>,
+    restores: SortedMap<String, Restore>,
     /// The streams that any node is restoring, each with the time at which it counts as abandoned.
-    leases: BTreeMap<StreamKey, Time>,
+    leases: SortedMap<StreamKey, Time>,
     next_tick: Option<Time>,
     work: Work,
 }
@@ -61,7 +61,7 @@ pub(super) struct Transfers {
 #[derive(Debug, Default)]
 struct Work {
     /// The reads that backups have started, including those that have ended since.
-    reads: BTreeSet<(GroupId, LoadId)>,
+    reads: SortedSet<(GroupId, LoadId)>,
     /// Whether something other than an event of a group concerns the transfers.
     due: bool,
 }

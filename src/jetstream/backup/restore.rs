@@ -5,7 +5,7 @@
 
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -26,6 +26,7 @@ use crate::groups::Groups;
 use crate::groups::group::StateMachine;
 use crate::ids::{ByteCount, GroupId, Index, Sequence, Term};
 use crate::jetstream::link::{Asset, Link, NEEDS_LEAF};
+use crate::sorted::SortedMap;
 use crate::stream::{NotCopied, Stream, header_field};
 use crate::subject::matches;
 use crate::time::{Duration, Time};
@@ -69,7 +70,7 @@ pub(super) struct Restore {
     /// The reply subject of the empty chunk that ends the input.
     closing: Option<Bytes>,
     /// The consumers whose states are not committed.
-    consumers: BTreeMap<String, NewConsumer>,
+    consumers: SortedMap<String, NewConsumer>,
     /// The messages that are read and not proposed. `None` is the gap after the last one.
     ready: VecDeque<Option<Message>>,
     /// The sequence and weight of each message that is read and not committed.
@@ -524,7 +525,7 @@ impl Transfers {
             unanswered: VecDeque::new(),
             closing: None,
             rules: Bytes::new(),
-            consumers: BTreeMap::new(),
+            consumers: SortedMap::new(),
             ready: VecDeque::new(),
             uncommitted: VecDeque::new(),
             weight: 0,

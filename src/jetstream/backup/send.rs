@@ -1,7 +1,6 @@
 //! Sends a backup: first collects the states of the consumers, then reads the messages up to the
 //! stream's last sequence at that time, as fast as the client acknowledges the chunks.
 
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -24,6 +23,7 @@ use crate::groups::group::Group;
 use crate::ids::{GroupId, LoadId, Sequence};
 use crate::internal::api_json::read_required;
 use crate::jetstream::link::{Link, identity};
+use crate::sorted::SortedSet;
 use crate::stream::{ANCESTORS, Fetched, Reader, Stream, state_for_backup};
 use crate::subject::is_valid_publish;
 use crate::time::{Duration, Time};
@@ -81,7 +81,7 @@ pub(super) struct Backup {
     preparing: Option<(Bytes, Survey)>,
     writer: BackupWriter,
     /// In a work queue, the messages that are acknowledged although they are still stored.
-    acked: BTreeSet<Sequence>,
+    acked: SortedSet<Sequence>,
     /// The range of sequences that is left to read; `None` once the archive is complete.
     unread: Option<(Sequence, Sequence)>,
     reading: Option<LoadId>,
@@ -327,7 +327,7 @@ impl Transfers {
             deliver: deliver.into(),
             preparing: Some((message.reply.clone(), survey)),
             writer: BackupWriter::default(),
-            acked: BTreeSet::new(),
+            acked: SortedSet::new(),
             unread: None,
             reading: None,
             chunk_bytes: chunk as usize,

@@ -5,7 +5,6 @@
 //!
 //! Upstream: `processAck`, `processNak`, `processTerm` and `checkPending` in `server/consumer.go`.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -19,6 +18,7 @@ use super::turn::{Advisory, Source, Turn, positive};
 use crate::consumer::Consumer;
 use crate::ids::Sequence;
 use crate::limits::Limits;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::stream::duration;
 use crate::time::{Duration, Time};
 use crate::wire::{AckPolicy, AckSubject, ConsumerOp, Pending, read_json};
@@ -37,8 +37,8 @@ const MAX_LETTER_REASON: usize = 256;
 /// The messages to deliver again, in the order in which they became due.
 #[derive(Debug, Default)]
 pub(super) struct Redeliveries {
-    queue: BTreeMap<u64, Sequence>,
-    tickets: BTreeMap<Sequence, u64>,
+    queue: SortedMap<u64, Sequence>,
+    tickets: SortedMap<Sequence, u64>,
     last_ticket: u64,
 }
 
@@ -357,7 +357,7 @@ impl Acks {
         };
         let removed = held.filter(|held| *held <= index.last() && !index.contains(*held));
         // Oldest first: with the policy `all`, only the oldest message advances the ack floor.
-        for (sequence, is_kept) in removed.map(|it| (it, has_worker(&it))).collect::<BTreeSet<_>>()
+        for (sequence, is_kept) in removed.map(|it| (it, has_worker(&it))).collect::<SortedSet<_>>()
         {
             if !turn.has_room() {
                 self.removals = None;

@@ -4,13 +4,12 @@
 //! server of a work queue has a replica of each consumer, so each node derives the claims itself. As in
 //! nats-server, a claim has no effect between two consumers without order by key or dead letters.
 
-use alloc::collections::{BTreeMap, BTreeSet};
-
 use crate::cluster::assignments::StreamKey;
 use crate::cluster::configs::filters;
 use crate::consumer::Consumer;
 use crate::groups::Groups;
 use crate::ids::{GroupId, Index, Sequence};
+use crate::sorted::{SortedMap, SortedSet};
 use crate::stream::index::Filters;
 use crate::time::{Duration, Time};
 use crate::wire::AckPolicy;
@@ -22,15 +21,15 @@ const PATIENCE: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub(super) struct Claims {
     /// The stream of each local consumer of a work queue, and the last revision that was seen.
-    known: BTreeMap<GroupId, (StreamKey, u64)>,
+    known: SortedMap<GroupId, (StreamKey, u64)>,
     /// Those of them that have claims, or may have some.
-    by_stream: BTreeMap<StreamKey, BTreeMap<GroupId, Claim>>,
+    by_stream: SortedMap<StreamKey, SortedMap<GroupId, Claim>>,
 }
 
 #[derive(Debug, Default)]
 struct Claim {
     has_extensions: bool,
-    messages: BTreeSet<Sequence>,
+    messages: SortedSet<Sequence>,
     /// While the messages are unknown, the record that the replica must apply, and the end of that wait.
     awaits: Option<(Index, Time)>,
 }

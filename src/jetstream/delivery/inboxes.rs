@@ -4,14 +4,13 @@
 //! An inbox stays recorded for a while after its last request, so a client that reads continuously
 //! through one inbox adds nothing to the log.
 
-use alloc::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 
 use super::outgoing::send_status;
 use super::pulls::Pulls;
 use super::turn::Turn;
 use crate::consumer::MAX_INBOXES;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::time::{Duration, Time};
 use crate::wire::ConsumerOp;
 
@@ -25,14 +24,14 @@ pub(super) const LEADERSHIP_CHANGE: &str = "409 Leadership Change";
 #[derive(Debug, Default)]
 pub(super) struct Inboxes {
     /// Each inbox, and whether a request has used it since the last sweep.
-    recorded: BTreeMap<Bytes, bool>,
+    recorded: SortedMap<Bytes, bool>,
     pub(super) sweep_at: Option<Time>,
 }
 
 impl Inboxes {
     /// Tells the clients of earlier leaders that their requests are void.
     pub(super) fn inherit(turn: &mut Turn<'_>) -> Self {
-        let mut recorded = BTreeMap::new();
+        let mut recorded = SortedMap::new();
         for inbox in turn.consumer.inboxes() {
             send_status(turn.context.out, inbox.clone(), LEADERSHIP_CHANGE);
             recorded.insert(inbox.clone(), false);
@@ -64,7 +63,7 @@ impl Inboxes {
         waiting: impl Iterator<Item = &'a Bytes>,
         recent: bool,
     ) {
-        let waiting: BTreeSet<&Bytes> = waiting.collect();
+        let waiting: SortedSet<&Bytes> = waiting.collect();
         self.recorded.retain(|inbox, used| {
             let keep =
                 core::mem::take(used) && recent || waiting.contains(inbox) || !turn.has_room();

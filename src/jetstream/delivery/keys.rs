@@ -7,8 +7,6 @@
 //! A pending message keeps its key even if the stream removes it. The leader then logs that key. If it
 //! has failed before, its successor begins no message until that one is settled.
 
-use alloc::collections::{BTreeMap, BTreeSet};
-
 use super::acks::{Redeliveries, propose_ack};
 use super::reader::Reader;
 use super::turn::Turn;
@@ -16,6 +14,7 @@ use crate::canary::inject_bug;
 use crate::cluster::configs::filters;
 use crate::ids::Sequence;
 use crate::internal::work::Exhausted;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::stream::index::StreamIndex;
 use crate::subject::matches;
 use crate::wire::control::Revision;
@@ -32,20 +31,20 @@ pub(super) const MAX_STEPS: usize = 8192;
 pub(super) struct Keys {
     order: KeyOrder,
     /// The key of each pending or deferred message.
-    key_of: BTreeMap<Sequence, u64>,
+    key_of: SortedMap<Sequence, u64>,
     /// The number of each key's messages that are pending, ready or offered.
-    active: BTreeMap<u64, usize>,
+    active: SortedMap<u64, usize>,
     /// The deferred messages whose key has no room.
-    waiting: BTreeSet<(u64, Sequence)>,
+    waiting: SortedSet<(u64, Sequence)>,
     /// Those that wait only for room below `max_ack_pending`.
-    ready: BTreeSet<Sequence>,
+    ready: SortedSet<Sequence>,
     /// Those that are queued with the redeliveries.
-    offered: BTreeSet<Sequence>,
+    offered: SortedSet<Sequence>,
     /// Those that the filters no longer match, or that another consumer claims. They stay deferred in a
     /// work queue, where an acknowledgement would take them from that consumer.
-    excluded: BTreeSet<Sequence>,
+    excluded: SortedSet<Sequence>,
     /// The pending messages that the stream had removed when this state was built, and whose keys are not logged.
-    unknown: BTreeSet<Sequence>,
+    unknown: SortedSet<Sequence>,
     /// The deliveries since that of the last new message.
     streak: u8,
 }

@@ -31,7 +31,6 @@ mod turn;
 mod watch;
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -61,6 +60,7 @@ use crate::groups::succession::Stage;
 use crate::groups::timers::Timers;
 use crate::ids::GroupId;
 use crate::internal::client_link::Route;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::stream::Reader;
 use crate::time::Time;
 use crate::wake::Wake;
@@ -69,25 +69,25 @@ use crate::wire::control::LetterReceipt;
 /// The dispatchers of a node, and the indexes that find those which an event concerns.
 #[derive(Debug, Default)]
 pub(super) struct Delivery {
-    dispatchers: BTreeMap<GroupId, Box<Dispatcher>>,
+    dispatchers: SortedMap<GroupId, Box<Dispatcher>>,
     shared: Shared,
     /// The groups that had an event since the last poll.
-    changed: BTreeSet<GroupId>,
+    changed: SortedSet<GroupId>,
     bookmark: Bookmark,
     /// The consumers to run.
-    due: BTreeSet<GroupId>,
+    due: SortedSet<GroupId>,
     timers: Timers,
     /// By the stream's group.
-    watches: BTreeMap<GroupId, Watch>,
+    watches: SortedMap<GroupId, Watch>,
     /// The push consumers, by deliver subject.
-    pushing: BTreeSet<(Bytes, GroupId)>,
+    pushing: SortedSet<(Bytes, GroupId)>,
     /// The digest of the streams' subjects, when the deliver subjects were last looked up in them.
     subjects_digest: u64,
     /// The consumers that ran while the connection was congested.
-    stalled: BTreeSet<GroupId>,
+    stalled: SortedSet<GroupId>,
     /// For each stream that this node leads, the receipts that wait for a commit, by consumer, each with
     /// whether that consumer's node can read one.
-    letters: BTreeMap<GroupId, BTreeMap<String, (LetterReceipt, bool)>>,
+    letters: SortedMap<GroupId, SortedMap<String, (LetterReceipt, bool)>>,
 }
 
 impl Delivery {
@@ -292,7 +292,7 @@ impl Delivery {
 
     /// Takes the consumers that are due. For each, [`run`](Self::run) its dispatcher,
     /// [`perform`](Self::perform) the tasks, and [`schedule`](Self::schedule) it.
-    pub(super) fn take_due(&mut self, groups: &mut Groups, link: &mut Link) -> BTreeSet<GroupId> {
+    pub(super) fn take_due(&mut self, groups: &mut Groups, link: &mut Link) -> SortedSet<GroupId> {
         let digest = groups.assignments().map_or(0, Assignments::subjects_digest);
         if core::mem::replace(&mut self.subjects_digest, digest) != digest {
             for id in self.pushing.iter().map(|(_, id)| *id).collect::<Vec<_>>() {
@@ -453,7 +453,7 @@ impl Delivery {
         if dispatcher.push.is_some() {
             return;
         }
-        let mut inboxes: BTreeSet<&Bytes> =
+        let mut inboxes: SortedSet<&Bytes> =
             dispatcher.pulls.inboxes().chain(dispatcher.outgoing.inboxes()).collect();
         // The next leader tells the recorded inboxes, once it is ready for their next request.
         if let Some(consumer) = groups.consumer(id) {
@@ -531,7 +531,7 @@ impl Delivery {
         let all = || self.dispatchers.iter().map(|(id, dispatcher)| (*id, dispatcher));
         check_sum("bytes of deliveries", self.shared.reads.held, all().map(|(_, it)| it.bytes()))?;
         let pushing = all().filter_map(|(id, it)| Some((it.push.as_ref()?.subject.clone(), id)));
-        let watching: BTreeSet<_> = all().filter_map(|(id, it)| Some((it.stream?, id))).collect();
+        let watching: SortedSet<_> = all().filter_map(|(id, it)| Some((it.stream?, id))).collect();
         let watches = self.watches.iter();
         let watched = watches.flat_map(|(stream, watch)| watch.consumers().map(|id| (*stream, id)));
         let stale = if self.pushing != pushing.collect() {

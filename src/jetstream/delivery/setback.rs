@@ -3,10 +3,9 @@
 //! A time in the future proves nothing, because a delayed `-NAK` is recorded as one. A leader knows the
 //! steps of its own clock. Of earlier clocks it knows that the last delivery is not in the future.
 
-use alloc::collections::BTreeMap;
-
 use super::turn::Turn;
 use crate::ids::Sequence;
+use crate::sorted::SortedMap;
 use crate::time::Duration;
 
 /// A setback of fewer nanoseconds is ignored, as the usual difference between two servers.
@@ -23,7 +22,7 @@ pub(super) struct Setback {
     /// How far the wall clock was behind the timers at the last look.
     behind: Option<Duration>,
     /// At most one for each message that was pending at the last setback.
-    corrections: BTreeMap<Sequence, Correction>,
+    corrections: SortedMap<Sequence, Correction>,
 }
 
 impl Setback {
@@ -44,7 +43,7 @@ impl Setback {
             }
             return;
         }
-        let mut corrections = BTreeMap::new();
+        let mut corrections = SortedMap::new();
         for (sequence, pending) in &turn.consumer.projected().pending {
             let recorded = pending.timestamp;
             let time = self.correct(*sequence, recorded);

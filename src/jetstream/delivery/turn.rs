@@ -1,6 +1,5 @@
 //! What a dispatcher may use while it runs, and what it leaves for later.
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use bytes::{Bytes, BytesMut};
@@ -15,6 +14,7 @@ use crate::ids::{GroupId, Index, Sequence};
 use crate::internal::work::Allowance;
 use crate::jetstream::link::Link;
 use crate::raft::Raft;
+use crate::sorted::SortedSet;
 use crate::stream::index::StreamIndex;
 use crate::stream::{Expiring, Stream};
 use crate::time::Duration;
@@ -30,7 +30,7 @@ pub(super) struct Shared {
     pub(super) tasks: Vec<Task>,
     pub(super) claims: Claims,
     /// The consumers that wait until the claims are known.
-    pub(super) awaiting_claims: BTreeSet<GroupId>,
+    pub(super) awaiting_claims: SortedSet<GroupId>,
 }
 
 /// Work that needs more than a dispatcher may borrow.

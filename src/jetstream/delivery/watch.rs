@@ -1,12 +1,12 @@
 //! Finds the consumers that a change to their stream concerns, without visiting the others.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
 use crate::ids::{GroupId, Sequence};
 use crate::internal::filter_tree::FilterTree;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::stream::Preview;
 use crate::stream::index::StreamIndex;
 
@@ -28,12 +28,12 @@ pub(super) enum Await {
 /// The consumers of one stream that this node leads.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
-    filters: BTreeMap<GroupId, Vec<Bytes>>,
-    by_filter: FilterTree<BTreeSet<GroupId>>,
-    await_message: BTreeSet<GroupId>,
+    filters: SortedMap<GroupId, Vec<Bytes>>,
+    by_filter: FilterTree<SortedSet<GroupId>>,
+    await_message: SortedSet<GroupId>,
     /// A subset of `await_message`.
-    await_preview: BTreeSet<GroupId>,
-    await_progress: BTreeSet<GroupId>,
+    await_preview: SortedSet<GroupId>,
+    await_progress: SortedSet<GroupId>,
     /// The last message for which consumers were woken.
     seen: Sequence,
     /// The same for the messages in flight; zero if there were none.
@@ -93,7 +93,7 @@ impl Watch {
     pub(super) fn show<'a>(
         &mut self,
         previews: impl Iterator<Item = &'a Preview>,
-        woken: &mut BTreeSet<GroupId>,
+        woken: &mut SortedSet<GroupId>,
     ) {
         let shown = core::mem::take(&mut self.previewed);
         for Preview { sequence, subject, .. } in previews {
@@ -112,7 +112,7 @@ impl Watch {
 
     /// Moves the consumers whose wait is over to `woken`. `index` is `None` if the replica is
     /// closed or not current.
-    pub(super) fn wake(&mut self, index: Option<&StreamIndex>, woken: &mut BTreeSet<GroupId>) {
+    pub(super) fn wake(&mut self, index: Option<&StreamIndex>, woken: &mut SortedSet<GroupId>) {
         let last = index.map_or(Sequence::ZERO, StreamIndex::last);
         let seen = core::mem::replace(&mut self.seen, last);
         let mut waiting = core::mem::take(&mut self.await_message);

@@ -14,7 +14,7 @@ mod request;
 mod response;
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -36,6 +36,7 @@ use crate::internal::client_link::NotSent;
 use crate::internal::outbox::Outbox;
 use crate::internal::work::Allowance;
 use crate::raft::ReadIndex;
+use crate::sorted::SortedMap;
 use crate::stream::index::{Filters, StreamIndex};
 use crate::stream::{Fetched, Reader, Stream, header_field};
 use crate::subject::AFTER_PUBLISHES;
@@ -57,11 +58,11 @@ const BATCH_OVERHEAD: u64 = 8192;
 #[derive(Debug, Default)]
 pub(super) struct Gets {
     /// Linearizable requests that wait for their read index, in the order in which it will come.
-    unconfirmed: BTreeMap<GroupId, VecDeque<(ReadIndex, Get)>>,
+    unconfirmed: SortedMap<GroupId, VecDeque<(ReadIndex, Get)>>,
     /// Linearizable requests that wait for the successor of a leader that has stepped down.
-    leaderless: BTreeMap<GroupId, Vec<Get>>,
+    leaderless: SortedMap<GroupId, Vec<Get>>,
     /// Requests that wait until their stream has applied a record, or for its next step.
-    behind: BTreeMap<GroupId, VecDeque<(Index, Get)>>,
+    behind: SortedMap<GroupId, VecDeque<(Index, Get)>>,
     /// Requests that wait for their turn to read.
     ready: VecDeque<Get>,
     /// Requests whose next read is large, while the clients' output has no room.
@@ -70,7 +71,7 @@ pub(super) struct Gets {
     paused: VecDeque<Get>,
     paused_bytes: u64,
     /// Requests that wait for the store, each with the bytes that it reads.
-    reading: BTreeMap<(GroupId, LoadId), (u64, Get)>,
+    reading: SortedMap<(GroupId, LoadId), (u64, Get)>,
     reading_bytes: u64,
 }
 

@@ -4,13 +4,12 @@
 //!
 //! Upstream: `JetStreamUsage` in `server/jetstream.go`.
 
-use alloc::collections::BTreeMap;
-
 use super::{Link, send_notice};
 use crate::exchange::ToSibling;
 use crate::groups::Groups;
 use crate::groups::siblings::{HOME, Recipient};
 use crate::ids::PeerId;
+use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::usage::replace_part;
 use crate::wire::control::{Notice, Usage};
@@ -23,7 +22,7 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Accounting {
     own: Usage,
-    others: BTreeMap<PeerId, Usage>,
+    others: SortedMap<PeerId, Usage>,
     announce_at: Option<Time>,
 }
 

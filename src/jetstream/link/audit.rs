@@ -5,7 +5,7 @@
 //!
 //! Upstream: `sendJetStreamAPIAuditAdvisory` in `server/jetstream_api.go`.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::string::String;
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::{Link, weight};
 use crate::event::ClientMessage;
 use crate::groups::Groups;
+use crate::sorted::SortedMap;
 use crate::stream::header_field;
 use crate::subject::needs_operator;
 use crate::time::{Duration, Time};
@@ -40,7 +41,7 @@ struct Request {
 #[derive(Debug, Default)]
 pub(super) struct Audit {
     /// The requests by their reply subjects. A client must not hide one behind another.
-    requests: BTreeMap<Bytes, VecDeque<Request>>,
+    requests: SortedMap<Bytes, VecDeque<Request>>,
     /// The reply subjects in the order of arrival, each with the size of its request.
     order: VecDeque<(Bytes, u64)>,
     bytes: u64,

@@ -13,7 +13,7 @@
 mod run;
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 
@@ -25,6 +25,7 @@ use super::{Hop, Link, check_api_level, send_notice};
 use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::ids::{GroupId, Sequence};
+use crate::sorted::SortedMap;
 use crate::stream::{Trace, header_field, without_api_level};
 use crate::time::Time;
 use crate::wire::control::Notice;
@@ -243,14 +244,14 @@ struct Progress {
 /// The open batches of the streams that this node leads.
 #[derive(Debug, Default)]
 pub(super) struct FastBatches {
-    batches: BTreeMap<u64, Batch>,
+    batches: SortedMap<u64, Batch>,
     /// The key of each batch, by its stream and id.
-    keys: BTreeMap<GroupId, BTreeMap<Bytes, u64>>,
+    keys: SortedMap<GroupId, SortedMap<Bytes, u64>>,
     last_key: u64,
     /// The request that the last proposed message of any batch belongs to, until it is answered.
     run: Option<Run>,
     /// The batches of all streams that this node has a replica of, by stream and id.
-    announced: BTreeMap<(GroupId, Bytes), Progress>,
+    announced: SortedMap<(GroupId, Bytes), Progress>,
     /// The earliest time at which batches are checked for timeouts again.
     next_sweep: Time,
     next_announced_sweep: Time,
@@ -260,7 +261,7 @@ pub(super) struct FastBatches {
 
 impl FastBatches {
     fn open_in(&self, group: GroupId) -> usize {
-        self.keys.get(&group).map_or(0, BTreeMap::len)
+        self.keys.get(&group).map_or(0, SortedMap::len)
     }
 
     fn remove(&mut self, key: u64) {
@@ -491,7 +492,7 @@ impl Link {
                 refuse_publish(groups, group, &batch.reply, b"", error);
                 return self.end_fast_batch(groups, key);
             }
-            let open = self.batches.keys.get(&group).map_or(0, BTreeMap::len);
+            let open = self.batches.keys.get(&group).map_or(0, SortedMap::len);
             let is_first = core::mem::take(&mut batch.is_new);
             if !batch.take(groups, &position, open) {
                 continue;
@@ -589,7 +590,7 @@ impl Link {
         if batch.unanswered == 0 && !batch.repeats {
             batch.settled = batch.taken;
         }
-        let open = self.batches.keys.get(&batch.group).map_or(0, BTreeMap::len);
+        let open = self.batches.keys.get(&batch.group).map_or(0, SortedMap::len);
         let is_acknowledged =
             (!batch.ending || batch.unanswered > 0) && batch.acknowledge(groups, open);
         if is_acknowledged || batch.unanswered == 0 {

@@ -1,7 +1,6 @@
 //! The subscriptions of NATS clients, as the server reports them on a leaf connection, and the
 //! streams that count as subscribers.
 
-use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::sync::Arc;
 
@@ -10,6 +9,7 @@ use bytes::Bytes;
 use crate::cluster::assignments::{Assignments, StreamKey};
 use crate::internal::filter_tree::FilterTree;
 use crate::options::ConfiguredStream;
+use crate::sorted::SortedSet;
 use crate::subject::matches;
 
 /// Maximum subscriptions remembered. Past it, every inbox counts as having a subscriber until the
@@ -61,7 +61,7 @@ struct Queues {
     has_plain: bool,
     /// The number of the subject's tokens that are no wildcards.
     literals: u32,
-    names: BTreeSet<Bytes>,
+    names: SortedSet<Bytes>,
 }
 
 /// A set of subjects with queue groups. An empty name stands for plain subscriptions.

@@ -15,7 +15,6 @@ mod interest;
 mod pending;
 mod tracing;
 
-use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 
 use bytes::Bytes;
@@ -42,6 +41,7 @@ use crate::groups::siblings::pass_on;
 use crate::ids::{GroupId, PeerId, Term};
 use crate::options::{AccountOptions, ClientOptions, ConfiguredStream};
 use crate::outbox::Outbox;
+use crate::sorted::SortedMap;
 use crate::stream::Stream;
 use crate::stream::header_field;
 use crate::time::Time;
@@ -143,14 +143,14 @@ pub(crate) struct Link {
     /// The limits of a further account.
     pub(super) limits: Option<AccountOptions>,
     /// The local replicas of configured streams, by stream name.
-    pub(super) configured: BTreeMap<String, GroupId>,
+    pub(super) configured: SortedMap<String, GroupId>,
     pub(super) interest: Interest,
     /// Whether the connection has too much unsent output. Deliveries, gets and backups then pause.
     pub(super) congested: bool,
     /// Whether all ack and flow control subjects name the domain and the account.
     pub(super) long_ack_subjects: bool,
     /// For each consumer, the term in which this node began to take its pulls and acks.
-    pub(super) serving: BTreeMap<GroupId, Term>,
+    pub(super) serving: SortedMap<GroupId, Term>,
     /// The bytes that unanswered gets add to the backlog.
     pub(super) get_bytes: u64,
     pending: PendingRequests,

@@ -25,7 +25,6 @@ mod inquiry;
 mod replica;
 mod unsynced;
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -38,6 +37,7 @@ use crate::groups::Groups;
 use crate::groups::group::StateMachine;
 use crate::groups::journal::{Bookmark, Entry};
 use crate::ids::{GroupId, Index, Sequence};
+use crate::sorted::{SortedMap, SortedSet};
 use crate::stream::index::Filters;
 use crate::time::Time;
 use crate::wake::Wake;
@@ -47,15 +47,15 @@ use crate::wire::RetentionPolicy;
 #[derive(Debug, Default)]
 pub(super) struct Retention {
     /// The local replicas of work queues and interest streams.
-    streams: BTreeMap<GroupId, Retained>,
+    streams: SortedMap<GroupId, Retained>,
     /// The stream of each of their local consumers.
-    consumers: BTreeMap<GroupId, GroupId>,
+    consumers: SortedMap<GroupId, GroupId>,
     /// The streams that need a step.
-    due: BTreeSet<GroupId>,
+    due: SortedSet<GroupId>,
     /// The streams that wait for a barrier.
-    confirming: BTreeSet<GroupId>,
+    confirming: SortedSet<GroupId>,
     /// The streams that wait for a time.
-    paused: BTreeSet<(Time, GroupId)>,
+    paused: SortedSet<(Time, GroupId)>,
     barriers: Barriers,
     bookmark: Bookmark,
 }
@@ -83,7 +83,7 @@ impl Retention {
 
     /// Leaves a group to the parts of another account.
     pub(super) fn forget(&mut self, id: GroupId) {
-        self.closed(id, &BTreeSet::new());
+        self.closed(id, &SortedSet::new());
     }
 
     /// Notes that a group had an event, or that its links need fewer messages.
@@ -126,7 +126,7 @@ impl Retention {
             let replica = groups.assigned_consumer(key, &name);
             (name, Interest { filters, replica, prune_at: 0 })
         });
-        let changed: BTreeMap<_, _> = changed.collect();
+        let changed: SortedMap<_, _> = changed.collect();
         for replica in changed.values().filter_map(|interest| interest.replica) {
             if let Some(consumer) = groups.slots.consumer_mut(replica) {
                 consumer.set_retention(policy);
@@ -139,7 +139,7 @@ impl Retention {
             return;
         }
         let retained = self.streams.entry(id).or_default();
-        let replaced: BTreeMap<_, _> = match only {
+        let replaced: SortedMap<_, _> = match only {
             Some(name) => retained.consumers.remove_entry(name).into_iter().collect(),
             None => core::mem::take(&mut retained.consumers),
         };
@@ -156,7 +156,7 @@ impl Retention {
     }
 
     /// Forgets a closed group. A work queue takes over a consumer's acknowledged messages.
-    fn closed(&mut self, id: GroupId, acked: &BTreeSet<Sequence>) {
+    fn closed(&mut self, id: GroupId, acked: &SortedSet<Sequence>) {
         let Retention { streams, consumers, due, .. } = self;
         streams.remove(&id);
         if let Some(stream) = consumers.remove(&id)

@@ -1,6 +1,5 @@
 //! Finds the messages that one replica of a work queue or interest stream no longer needs.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -23,6 +22,7 @@ use crate::jetstream::sourcing::Hold;
 use crate::limits::Limits;
 use crate::outbox::Outbox;
 use crate::recovery::Incarnation;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::stream::Stream;
 use crate::stream::index::{Filters, StreamIndex};
 use crate::time::{Duration, Time};
@@ -43,25 +43,25 @@ const MAX_PAUSE_FOR_PAGES: Duration = Duration::from_millis(500);
 pub(super) struct Retained {
     pub(super) is_work_queue: bool,
     /// The assigned consumers, by name.
-    pub(super) consumers: BTreeMap<String, Interest>,
+    pub(super) consumers: SortedMap<String, Interest>,
     /// Their names, by filter.
-    by_filter: FilterTree<BTreeSet<String>>,
+    by_filter: FilterTree<SortedSet<String>>,
     /// The names of those with a local replica.
-    pub(super) by_replica: BTreeMap<GroupId, String>,
+    pub(super) by_replica: SortedMap<GroupId, String>,
     /// The replicas of those with filters, each with the end of its log until that is applied. Before
     /// that, it may hold a dead letter of any message, whatever its filters are now.
-    unapplied: BTreeMap<GroupId, Index>,
+    unapplied: SortedMap<GroupId, Index>,
     /// Those that have then turned out to use dead letters.
-    with_letters: BTreeSet<GroupId>,
+    with_letters: SortedSet<GroupId>,
     /// Whether the stream knows their filters, and has no mirror or source that could add others.
     pub(super) is_interest_known: bool,
     pub(super) inquiries: Inquiries,
     /// Whether a round of the inquiries has ended in this step.
     pub(super) has_settled: bool,
     /// The local consumers that may have released messages.
-    pub(super) releasing: BTreeSet<GroupId>,
+    pub(super) releasing: SortedSet<GroupId>,
     /// In a work queue, the acknowledged messages of deleted consumers.
-    pub(super) orphans: BTreeSet<Sequence>,
+    pub(super) orphans: SortedSet<Sequence>,
     pub(super) unsynced: UnsyncedRemovals,
     /// The last message that an interest stream keeps for the consumers that a rescued meta group may
     /// have lost, until the stream's next update.
@@ -86,7 +86,7 @@ pub(super) struct Leading {
     /// Whether to check all messages again once the sweep reaches the end.
     pub(super) sweep_again: bool,
     /// For each mirror and source, the sequence through which its copies were checked.
-    checked: BTreeMap<Holder, Sequence>,
+    checked: SortedMap<Holder, Sequence>,
     /// Whether a work queue's next batch is of acknowledged messages, if there are copied ones too.
     acked_first: bool,
     /// The messages to remove, in ascending order.
@@ -99,7 +99,7 @@ pub(super) struct Leading {
     confirmed: Vec<Sequence>,
     /// For each link of a work queue with pages, its filters and the acknowledged messages that it is
     /// known to hold. Every step passes those, and must not read their pages again.
-    held: BTreeMap<Holder, (Filters, BTreeSet<Sequence>)>,
+    held: SortedMap<Holder, (Filters, SortedSet<Sequence>)>,
     /// Whether the last search for acknowledged messages left out some for their pages.
     awaits_page: bool,
     resume_at: Time,
@@ -128,7 +128,7 @@ fn is_removed(index: &StreamIndex, sequence: Sequence) -> bool {
 #[derive(Clone, Copy)]
 pub(super) struct View<'a> {
     pub(super) index: &'a StreamIndex,
-    pub(super) holds: &'a BTreeMap<Holder, Hold>,
+    pub(super) holds: &'a SortedMap<Holder, Hold>,
     pub(super) limits: &'a Limits,
     pub(super) now: Time,
     /// The visits of one search.
@@ -155,7 +155,7 @@ impl View<'_> {
     /// full. Returns the removed ones, and the number of held messages that it passed.
     fn take_acked(
         &self,
-        acked: &mut BTreeSet<Sequence>,
+        acked: &mut SortedSet<Sequence>,
         own: &mut Leading,
     ) -> (Vec<Sequence>, u64) {
         let unfiltered = self.holds.values().filter(|hold| hold.filters.matches_all());
@@ -192,7 +192,7 @@ impl View<'_> {
 
 impl Leading {
     /// Follows the links. Messages are checked again if a link ends or its progress becomes unknown.
-    fn follow_holds(&mut self, holds: &BTreeMap<Holder, Hold>) {
+    fn follow_holds(&mut self, holds: &SortedMap<Holder, Hold>) {
         self.sweep_again |= self.checked.keys().any(|holder| !holds.contains_key(holder));
         self.checked.retain(|holder, _| holds.contains_key(holder));
         for (holder, hold) in holds {
@@ -202,8 +202,11 @@ impl Leading {
             }
         }
         self.held.retain(|holder, (filters, held)| {
-            let hold = holds.get(holder).filter(|hold| hold.filters == *filters);
-            hold.inspect(|hold| *held = held.split_off(&hold.through.next())).is_some()
+            let Some(hold) = holds.get(holder).filter(|hold| hold.filters == *filters) else {
+                return false;
+            };
+            held.extract_if(..hold.through.next(), |_| true).for_each(drop);
+            true
         });
     }
 
@@ -214,7 +217,7 @@ impl Leading {
         }
         let holder = view.holder_of(sequence);
         if let (Ok(Some(holder)), true) = (holder, view.index.is_paging()) {
-            let new = || (view.holds[holder].filters.clone(), BTreeSet::new());
+            let new = || (view.holds[holder].filters.clone(), SortedSet::new());
             self.held.entry(holder.clone()).or_insert_with(new).1.insert(sequence);
         }
         self.awaits_page |= holder.is_err();

@@ -4,13 +4,13 @@
 //! The assignments say which links an origin has, and each link's requests how far it has got. A
 //! link that the origin's leader has not heard from holds every message that it matches.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::{Sourcing, is_local, link};
 use crate::cluster::assignments::StreamKey;
 use crate::groups::Groups;
 use crate::ids::{GroupId, Sequence};
+use crate::sorted::SortedMap;
 use crate::stream::index::{Filters, StreamIndex};
 use crate::stream::source_key;
 use crate::wire::control::{Holder, Request};
@@ -48,15 +48,15 @@ impl Hold {
 #[derive(Debug, Default)]
 pub(super) struct Holds {
     /// The links of each origin.
-    by_origin: BTreeMap<StreamKey, BTreeMap<Holder, Hold>>,
+    by_origin: SortedMap<StreamKey, SortedMap<Holder, Hold>>,
     /// The links of each stream, with their origins.
-    by_stream: BTreeMap<StreamKey, Vec<(StreamKey, Holder)>>,
+    by_stream: SortedMap<StreamKey, Vec<(StreamKey, Holder)>>,
 }
 
 impl Sourcing {
     /// The links in this cluster that copy a stream.
-    pub(crate) fn holds_on(&self, origin: &StreamKey) -> &BTreeMap<Holder, Hold> {
-        static NONE: BTreeMap<Holder, Hold> = BTreeMap::new();
+    pub(crate) fn holds_on(&self, origin: &StreamKey) -> &SortedMap<Holder, Hold> {
+        static NONE: SortedMap<Holder, Hold> = SortedMap::new();
         self.holds.by_origin.get(origin).unwrap_or(&NONE)
     }
 
@@ -77,7 +77,7 @@ impl Sourcing {
         for (origin, holder) in self.holds.by_stream.remove(key).unwrap_or_default() {
             let by_origin = &mut self.holds.by_origin;
             by_origin.get_mut(&origin).map(|holders| holders.remove(&holder));
-            if by_origin.get(&origin).is_some_and(BTreeMap::is_empty) {
+            if by_origin.get(&origin).is_some_and(SortedMap::is_empty) {
                 by_origin.remove(&origin);
             }
             if let Some(id) = groups.assigned_stream(&origin) {

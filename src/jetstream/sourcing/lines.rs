@@ -4,7 +4,6 @@
 //! link's [`LineEnd`] restores the order, and asks for lost messages. If either gives up, the link
 //! resets its consumer, so no guarantee depends on this module.
 
-use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 
 use bytes::Bytes;
@@ -17,6 +16,7 @@ use crate::internal::resend::{Capacity, Held, Order, Part, Receiver, Unacked};
 use crate::jetstream::link::in_account;
 use crate::limits::Limits;
 use crate::outbox::Outbox;
+use crate::sorted::SortedMap;
 use crate::time::Time;
 use crate::wire::control::{Channel, Control, LineMark, Notice};
 use crate::wire::resend::{Resend, Span};
@@ -27,7 +27,7 @@ const CAPACITY: Capacity = Capacity { bytes: MAX_QUEUED, parts: 1 << 16 };
 /// The messages that this node's consumers may have to send again, by deliver subject.
 #[derive(Debug, Default)]
 pub(in crate::jetstream) struct Lines {
-    lines: BTreeMap<Bytes, Line>,
+    lines: SortedMap<Bytes, Line>,
     sweep_at: Option<Time>,
 }
 

@@ -19,7 +19,6 @@ mod link;
 mod pull;
 mod serve;
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -44,6 +43,7 @@ use crate::groups::timers::Timers;
 use crate::ids::{GroupId, PeerId, Sequence, Term};
 use crate::internal::client_link::Route;
 use crate::jetstream::link::{Link as AccountLink, is_foreign};
+use crate::sorted::{SortedMap, SortedSet};
 use crate::stream::{Stream, source_key};
 use crate::time::Time;
 use crate::wake::{Wake, earliest};
@@ -61,14 +61,14 @@ pub(super) struct Sourcing {
     /// Whether the node takes exchanges, which it does once any stream of the cluster has an origin.
     listening: bool,
     /// The streams with origins that this node leads.
-    copiers: BTreeMap<GroupId, Copier>,
+    copiers: SortedMap<GroupId, Copier>,
     /// For each local origin, the links that it serves, by their node and id.
-    sessions: BTreeMap<GroupId, BTreeMap<(PeerId, u64), Session>>,
+    sessions: SortedMap<GroupId, SortedMap<(PeerId, u64), Session>>,
     holds: holds::Holds,
     /// For each stream, the deliver subjects of the durable consumers that it reads in this cluster.
-    looped: BTreeMap<StreamKey, Vec<Bytes>>,
+    looped: SortedMap<StreamKey, Vec<Bytes>>,
     pub(super) lines: Lines,
-    due: BTreeSet<GroupId>,
+    due: SortedSet<GroupId>,
     timers: Timers,
     bookmark: Bookmark,
     /// The origins whose links need fewer messages than before, until their retention is told.
@@ -132,7 +132,7 @@ impl Copier {
             return;
         }
         let old = core::mem::take(&mut self.links).into_iter();
-        let mut old: BTreeMap<_, _> = old.map(|both| (both.0.key.clone(), both)).collect();
+        let mut old: SortedMap<_, _> = old.map(|both| (both.0.key.clone(), both)).collect();
         let start = |(source, consumer): (&StreamSource, Option<SourceConsumer>)| {
             let link = Link::new(stream, source, consumer, &node.limits);
             let kept = old.remove(&link.key).filter(|(old, _)| old.is_like(&link));

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::MAX_SERVERS;
 use crate::ids::Index;
 use crate::recovery::Incarnation;
+use crate::sorted::{SortedMap, SortedSet};
 
 const HEADER: &str = "jetwake cluster 1 ";
 
@@ -21,10 +22,10 @@ pub struct Charter {
     /// A committed meta record as of which these are the members; zero for the founders.
     pub(super) index: Index,
     pub(super) members: BTreeSet<String>,
-    pub(super) former: BTreeMap<String, Departure>,
+    pub(super) former: SortedMap<String, Departure>,
     /// The [processes](super::Card::process) of the founders, until the members change.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(super) founders: BTreeSet<u64>,
+    #[serde(default, skip_serializing_if = "SortedSet::is_empty")]
+    pub(super) founders: SortedSet<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) fork: Option<Fork>,
     /// On a card only: a server of another cluster that has the card's sender as a member.
@@ -168,6 +169,6 @@ impl Roster {
     pub fn decode(file: &[u8]) -> Option<Self> {
         let (sum, json) = str::from_utf8(file).ok()?.strip_prefix(HEADER)?.split_once('\n')?;
         let is_intact = u32::from_str_radix(sum, 16) == Ok(crc32fast::hash(json.as_bytes()));
-        serde_json::from_str(json).ok().filter(|_| is_intact)
+        serde_json::from_slice(json.as_bytes()).ok().filter(|_| is_intact)
     }
 }

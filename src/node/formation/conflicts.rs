@@ -3,13 +3,14 @@
 //! Invariants: a server founds no cluster once it has heard of data; and of two clusters with the same
 //! routes that reach each other, all servers of at least one fail their health checks.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 
 use super::contacts::{Contacts, EXPIRY};
 use super::refusal::{Reason, Refusal};
 use super::{Card, Charter, MAX_SERVERS};
+use crate::sorted::SortedMap;
 use crate::time::Time;
 
 #[derive(Debug, Default)]
@@ -17,7 +18,7 @@ pub(super) struct Conflicts {
     /// The servers whose last card showed data, however long ago.
     holders: BTreeSet<String>,
     /// The servers of this cluster that another has as members.
-    claims: BTreeMap<String, Claim>,
+    claims: SortedMap<String, Claim>,
 }
 
 #[derive(Debug)]

@@ -11,6 +11,7 @@ use super::namesakes::Namesakes;
 use super::refusal::{Reason, Refusal};
 use super::{Card, MAX_SERVERS, Route};
 use crate::ids::PeerId;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::time::{Duration, Time};
 
 /// The pause after a failed call. It grows to four times this.
@@ -52,10 +53,10 @@ pub(super) struct Contact {
 #[derive(Debug, Default)]
 pub(super) struct Contacts {
     pub(super) routes: Vec<Route>,
-    pub(super) met: BTreeMap<String, Contact>,
+    pub(super) met: SortedMap<String, Contact>,
     pub(super) addresses: BTreeMap<String, String>,
-    pub(super) connected: BTreeSet<PeerId>,
-    targets: BTreeMap<String, Target>,
+    pub(super) connected: SortedSet<PeerId>,
+    targets: SortedMap<String, Target>,
     namesakes: Namesakes,
 }
 

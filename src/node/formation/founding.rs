@@ -4,13 +4,13 @@
 //! routes of all servers that it has met. The *seeds* are those from which the routes lead only to
 //! servers that lead back. Servers of one configuration find the same seeds, and the first one founds.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::contacts::Contacts;
 use super::{Card, Charter};
+use crate::sorted::{SortedMap, SortedSet};
 
 /// The cluster that this server may found.
 pub(super) struct Plan {
@@ -25,10 +25,10 @@ pub(super) fn plan(own: &Card, contacts: &Contacts) -> Result<Plan, String> {
         return Err(format!("the route {route}: a new cluster needs every server of its routes"));
     }
     let cards = contacts.met.values().map(|contact| &contact.card).chain([own]);
-    let named: BTreeSet<_> = cards.clone().flat_map(|card| &card.seeds).flatten().collect();
+    let named: SortedSet<_> = cards.clone().flat_map(|card| &card.seeds).flatten().collect();
     // Any other server is neither a member nor a seed, so its routes do not matter.
     let cards = cards.filter(|card| card.jetstream || card.has_data || named.contains(&card.name));
-    let cards: BTreeMap<&String, &Card> = cards.map(|card| (&card.name, card)).collect();
+    let cards: SortedMap<&String, &Card> = cards.map(|card| (&card.name, card)).collect();
     for (name, card) in &cards {
         if card.has_data {
             return Err(format!("the existing cluster of {name:?}"));
@@ -45,7 +45,7 @@ pub(super) fn plan(own: &Card, contacts: &Contacts) -> Result<Plan, String> {
             return Err(format!("the server {server:?}{}", place.unwrap_or_default()));
         }
     }
-    let reach: BTreeMap<_, _> = cards.keys().map(|it| (*it, reachable(&cards, it))).collect();
+    let reach: SortedMap<_, _> = cards.keys().map(|it| (*it, reachable(&cards, it))).collect();
     let leads_to = |from: &String, to: &String| reach.get(from).is_some_and(|it| it.contains(to));
     let seeds = reach.iter().filter(|(name, all)| all.iter().all(|other| leads_to(other, name)));
     let may_found = |name: &&String| cards.get(name).is_some_and(|card| !card.joins);
@@ -67,8 +67,8 @@ pub(super) fn plan(own: &Card, contacts: &Contacts) -> Result<Plan, String> {
 }
 
 /// The servers to which one or more routes lead from this one.
-fn reachable<'a>(cards: &BTreeMap<&String, &'a Card>, from: &'a String) -> BTreeSet<&'a String> {
-    let (mut found, mut open) = (BTreeSet::new(), Vec::from([from]));
+fn reachable<'a>(cards: &SortedMap<&String, &'a Card>, from: &'a String) -> SortedSet<&'a String> {
+    let (mut found, mut open) = (SortedSet::new(), Vec::from([from]));
     while let Some(server) = open.pop() {
         let seeds = cards.get(server).and_then(|card| card.seeds.as_ref());
         open.extend(seeds.into_iter().flatten().filter(|seed| found.insert(*seed)));

@@ -3,15 +3,15 @@
 //! Invariant: a process counts as a copy only if the original has responded to a call that began
 //! after that process appeared. It then stays one, so it cannot take over when the original restarts.
 
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 
 use super::{Card, MAX_SERVERS};
+use crate::sorted::SortedMap;
 use crate::time::Time;
 
 /// The processes with data that have claimed the name of a running server, by their numbers.
 #[derive(Debug, Default)]
-pub(super) struct Namesakes(BTreeMap<u64, Namesake>);
+pub(super) struct Namesakes(SortedMap<u64, Namesake>);
 
 #[derive(Debug)]
 struct Namesake {

@@ -7,7 +7,7 @@
 pub(super) mod admission;
 mod size;
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::string::String;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use crate::canary::inject_bug;
 use crate::command::LogChange;
 use crate::ids::{ByteCount, GroupId, Index, LogSize, Term, WriteId};
 use crate::outbox::Outbox;
+use crate::sorted::SortedMap;
 use size::Sizes;
 
 /// A log index and the term of the record at that index.
@@ -52,7 +53,7 @@ pub(crate) struct Log {
     /// Older records that were read back for the state machine.
     loaded: Cache,
     /// Records that are corrupt on disk, as other members have supplied them.
-    replaced: BTreeMap<Index, Bytes>,
+    replaced: SortedMap<Index, Bytes>,
     sizes: Sizes,
 }
 
@@ -69,7 +70,7 @@ impl Log {
             commit: Index::ZERO,
             cache: Cache::new(cache_bytes),
             loaded: Cache::new(u64::MAX),
-            replaced: BTreeMap::new(),
+            replaced: SortedMap::new(),
             sizes: Sizes::default(),
         }
     }

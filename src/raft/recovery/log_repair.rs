@@ -11,7 +11,6 @@
 //! leader (see `recovery`).
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::{format, vec};
 
@@ -23,6 +22,7 @@ use crate::event::{Damage, Damaged, Impairment, Loss, StoreMark};
 use crate::ids::{ByteCount, Index, LoadId, PeerId, Term};
 use crate::outbox::Outbox;
 use crate::raft::{DropReason, Env, Load, Loads, Log, Position, View, check_identity, send_to};
+use crate::sorted::SortedMap;
 use crate::subject::{self, Subject};
 use crate::time::Time;
 use crate::wire::control::recovery::Replica;
@@ -337,7 +337,7 @@ impl Recovery {
 #[derive(Debug, Default)]
 pub(crate) struct RecordServer {
     /// The inboxes of the members for which a record is being loaded.
-    inboxes: BTreeMap<PeerId, Subject>,
+    inboxes: SortedMap<PeerId, Subject>,
 }
 
 impl RecordServer {

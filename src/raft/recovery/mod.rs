@@ -27,7 +27,6 @@ mod log_repair;
 pub(super) use log_repair::RecordServer;
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -38,6 +37,7 @@ use crate::command::{LogChange, Report};
 use crate::event::{Damage, Damaged, Impairment, Loss, RecoveryStatus};
 use crate::ids::{Index, PeerId, Term};
 use crate::outbox::Outbox;
+use crate::sorted::{SortedMap, SortedSet, sort_by_key};
 use crate::time::Time;
 use crate::wire::AppendEntry;
 use crate::wire::control::recovery::Condition;
@@ -79,7 +79,7 @@ struct LeaderLogEnd {
 /// A query to every other member for its term and for whether its log is empty.
 #[derive(Debug, Default)]
 struct TermProbe {
-    responses: BTreeMap<PeerId, Term>,
+    responses: SortedMap<PeerId, Term>,
     /// The time at which the members that have not responded are probed again.
     retry_at: Time,
     /// Whether another member has probed meanwhile, and so has lost its votes too.
@@ -159,7 +159,7 @@ pub(crate) struct Recovery {
     /// Whether several members have lost their votes, and no leader has made contact since.
     skips_terms: bool,
     /// The members that have asked for terms while this one was impaired.
-    probers: BTreeSet<PeerId>,
+    probers: SortedSet<PeerId>,
     /// Whether a quorum has lost its votes, so that even the current leader may have been deposed.
     has_forgetful_quorum: bool,
 }
@@ -298,7 +298,7 @@ impl Recovery {
         self.found.truncate(Impairment::DAMAGES);
         found.retain(|damage| !known.contains(damage));
         known.append(&mut found);
-        known.sort_by_key(|damage| damage.file != Impairment::FORKED);
+        sort_by_key(&mut known, |damage| damage.file != Impairment::FORKED);
         known.truncate(Impairment::DAMAGES);
         let impairment = Impairment { lost, found: known };
         let standing = RecoveryStatus::Impaired(impairment.clone());

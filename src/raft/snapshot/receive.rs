@@ -6,7 +6,7 @@
 //! identified by its hash. Otherwise it starts over.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 
@@ -21,6 +21,7 @@ use crate::outbox::Outbox;
 use crate::raft::catchup::chunks::MAX_CHUNK_READS;
 use crate::raft::catchup::follower::{ActiveCatchup, Phase};
 use crate::raft::{DropReason, Env, Load, Position, StateForm};
+use crate::sorted::{SortedMap, SortedSet};
 use crate::wire::{
     Fault, PeerState, SnapshotId, SnapshotReader, SnapshotTransfer, TransferMessage, WireError,
 };
@@ -36,9 +37,9 @@ pub(crate) struct IncomingTransfer {
     /// The offset up to which chunks have been requested.
     requested: u64,
     /// The offsets of requested chunks that have not arrived.
-    awaited: BTreeSet<u64>,
+    awaited: SortedSet<u64>,
     /// Chunks that arrived out of order.
-    early: BTreeMap<u64, Bytes>,
+    early: SortedMap<u64, Bytes>,
     /// The chunk writes that are not durable yet, each with its end offset.
     writing: VecDeque<(WriteId, u64)>,
     durable: u64,
@@ -133,8 +134,8 @@ impl Snapshots {
             reader,
             part,
             requested: 0,
-            awaited: BTreeSet::new(),
-            early: BTreeMap::new(),
+            awaited: SortedSet::new(),
+            early: SortedMap::new(),
             writing: VecDeque::new(),
             durable: 0,
         }));

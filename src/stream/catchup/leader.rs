@@ -8,7 +8,7 @@
 //! KiB or so, to keep acks cheap. Both jetwake and nats-server followers respond to every reply
 //! subject.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -24,6 +24,7 @@ use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{ByteCount, GroupId, Index, LoadId, PeerId, Sequence};
 use crate::internal::resend::Unacked;
+use crate::sorted::SortedMap;
 use crate::stream::repair::fetch::{QUEUED, SALVAGE};
 use crate::subject::{self, Subject, Token};
 use crate::time::Time;
@@ -41,9 +42,9 @@ const SALVAGE_RETRIES: u8 = 15;
 #[derive(Debug)]
 pub struct Server {
     group: GroupId,
-    serving: BTreeMap<Token, Serving>,
+    serving: SortedMap<Token, Serving>,
     /// The catchup of each read, unless it has ended since.
-    reads: BTreeMap<LoadId, Option<Token>>,
+    reads: SortedMap<LoadId, Option<Token>>,
     peers: CatchupPeers,
     /// The last requests of jetwake followers. A late copy of one is not served again.
     recent: VecDeque<Seen>,
@@ -86,8 +87,8 @@ impl Server {
     pub fn new(group: GroupId) -> Self {
         Self {
             group,
-            serving: BTreeMap::new(),
-            reads: BTreeMap::new(),
+            serving: SortedMap::new(),
+            reads: SortedMap::new(),
             peers: CatchupPeers::default(),
             recent: VecDeque::new(),
         }

@@ -1,12 +1,11 @@
 //! The lag of the followers that are catching up, as the serving replica sees it.
 
-use alloc::collections::BTreeMap;
-
 use crate::ids::PeerId;
+use crate::sorted::SortedMap;
 
 /// The lag of each follower in a catchup, in messages.
 #[derive(Debug, Default)]
-pub struct CatchupPeers(BTreeMap<PeerId, u64>);
+pub struct CatchupPeers(SortedMap<PeerId, u64>);
 
 impl CatchupPeers {
     /// Records a peer's lag. Upstream: `setCatchupPeer`.

@@ -23,7 +23,6 @@ mod tally;
 mod tokens;
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 pub(super) use self::chunk::Bits;
@@ -39,6 +38,7 @@ use self::subjects::Subjects;
 pub(super) use self::sweep::Sweep;
 use crate::ids::Sequence;
 use crate::internal::work::{Exhausted, Garbage, Meter};
+use crate::sorted::SortedMap;
 use crate::wire::StorageType;
 
 /// The number of sealed chunks that are not packed, because links to new messages still change
@@ -49,7 +49,7 @@ const RECENT_CHUNKS: usize = if cfg!(test) { 0 } else { 16 };
 #[derive(Debug)]
 pub struct StreamIndex {
     /// The chunks before the tail, by number.
-    sealed: BTreeMap<u64, Chunk>,
+    sealed: SortedMap<u64, Chunk>,
     /// The chunk that grows, and its number.
     tail: Chunk,
     tail_number: u64,
@@ -180,7 +180,7 @@ impl StreamIndex {
     /// Creates an empty index. `key` makes the subjects' hashes unpredictable.
     pub fn new(key: u64) -> Self {
         Self {
-            sealed: BTreeMap::new(),
+            sealed: SortedMap::new(),
             tail: Chunk::new(1),
             tail_number: 0,
             staged: Vec::new(),

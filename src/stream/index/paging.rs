@@ -5,7 +5,7 @@
 //! calls [`StreamIndex::require`], and continues later if that fails.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use super::chunk::{CHUNK, Chunk};
@@ -15,6 +15,7 @@ use crate::command::{Command, PageOperation};
 use crate::ids::{GroupId, LoadId, Sequence};
 use crate::internal::work::{Exhausted, Scheduler};
 use crate::outbox::Outbox;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::time::{Duration, Time};
 
 /// Maximum pages that one index reads at a time.
@@ -36,7 +37,7 @@ pub(super) struct Paging {
     /// The number of messages whose rows the driver has.
     pub(super) absent: u64,
     /// The sealed chunks that may be written. The oldest goes first.
-    candidates: BTreeSet<u64>,
+    candidates: SortedSet<u64>,
     /// The chunks that were read, each with the end of its stay.
     held: VecDeque<(u64, Time)>,
     /// The number of chunks that were sealed since the last step.
@@ -57,10 +58,10 @@ pub(super) struct Paging {
 }
 
 impl Paging {
-    pub(super) fn new(sealed: &BTreeMap<u64, Chunk>, tail: &Chunk) -> Box<Self> {
+    pub(super) fn new(sealed: &SortedMap<u64, Chunk>, tail: &Chunk) -> Box<Self> {
         let resident =
             sealed.iter().filter(|(_, chunk)| !chunk.is_paged() || chunk.has_outgrown_page());
-        let candidates: BTreeSet<_> = resident.map(|(number, _)| *number).collect();
+        let candidates: SortedSet<_> = resident.map(|(number, _)| *number).collect();
         let absent = sealed.values().chain([tail]).map(Chunk::absent).sum();
         Box::new(Self { absent, sealed: candidates.len(), candidates, ..Self::default() })
     }

@@ -16,6 +16,7 @@ use super::{Deleted, StreamIndex, place};
 use crate::ids::Sequence;
 use crate::internal::filter_tree::FilterTree;
 use crate::internal::work::{Allowance, Exhausted};
+use crate::sorted::SortedSet;
 use crate::subject;
 
 /// The steps that each plan gets in the first round.
@@ -251,7 +252,7 @@ impl StreamIndex {
         if through < self.last() && self.is_loading_all() {
             return Err(Exhausted);
         }
-        let mut found = alloc::collections::BTreeSet::new();
+        let mut found = SortedSet::new();
         for subject in filters.iter().flat_map(|filter| self.subjects_matching(filter)) {
             let Some(split) = self.split(subject, through.next().get(), &mut Budget(usize::MAX))
             else {

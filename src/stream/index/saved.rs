@@ -3,7 +3,7 @@
 //! Invariant: the store alone decides which messages exist. A saved index only supplies their rows,
 //! which never change, and is not used unless it has every stored message up to its last sequence.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use super::paging::Paging;
 use super::subjects::Subject;
 use crate::ids::{Index, Sequence};
 use crate::internal::work::{Allowance, Exhausted};
+use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 
 /// The seed of the checksum. Raise it with any change to the encoding, also that of chunks and pages:
@@ -152,7 +153,7 @@ impl StreamIndex {
         if XxHash3_64::oneshot_with_seed(VERSION, bytes).to_le_bytes() != *checksum {
             return None;
         }
-        let saved: Saved<'_, BTreeMap<u64, Chunk>, Chunk> = postcard::from_bytes(bytes).ok()?;
+        let saved: Saved<'_, SortedMap<u64, Chunk>, Chunk> = postcard::from_bytes(bytes).ok()?;
         let [_, _, last, messages, _] = saved.numbers;
         let last = Sequence::new(last);
         let counts = live.iter().map(|(from, to)| last.min(*to).next().since(*from));

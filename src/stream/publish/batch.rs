@@ -4,7 +4,7 @@
 //! `server/jetstream_batching.go`. The leader buffers the messages, and drops them when its
 //! leadership ends. It checks their expectations in order when the batch is committed.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -21,6 +21,7 @@ use crate::command::{Answer, Report};
 use crate::context::Context;
 use crate::ids::{GroupId, RequestId, Sequence};
 use crate::internal::allowances::Share;
+use crate::sorted::SortedMap;
 use crate::stream::index::stored_size;
 use crate::time::Time;
 use crate::wire::{API_LEVEL, ApiError, BatchMessageView, StorageType, StreamMessageView};
@@ -108,7 +109,7 @@ struct OpenBatch {
 /// The batches of one leadership.
 #[derive(Debug, Default)]
 pub(in crate::stream) struct Batches {
-    open: BTreeMap<Bytes, OpenBatch>,
+    open: SortedMap<Bytes, OpenBatch>,
     /// The id of each abandoned batch and the reason, until its advisory is published.
     abandoned: VecDeque<(String, &'static str)>,
 }

@@ -6,8 +6,6 @@
 //! the messages in flight, so a message that a jetwake leader proposes never fails that check
 //! later.
 
-use alloc::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use num_bigint::BigInt;
 
@@ -20,6 +18,7 @@ use super::storage::Replaced;
 use crate::canary::inject_bug;
 use crate::context::Context;
 use crate::ids::Sequence;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::stream::contents::Contents;
 use crate::stream::dedupe::Seen;
 use crate::stream::index::message_size;
@@ -73,13 +72,13 @@ pub(in crate::stream) struct Staged {
     /// The number of messages.
     pub(in crate::stream) messages: u64,
     bytes: u64,
-    ids: BTreeSet<Bytes>,
+    ids: SortedSet<Bytes>,
     /// The number of messages per subject hash.
-    subjects: BTreeMap<u64, u64>,
+    subjects: SortedMap<u64, u64>,
     /// The expected last sequence per subject hash.
-    expected: BTreeMap<u64, u64>,
+    expected: SortedMap<u64, u64>,
     /// The sums of counters.
-    pub(in crate::stream) sums: BTreeMap<Bytes, Sum>,
+    pub(in crate::stream) sums: SortedMap<Bytes, Sum>,
 }
 
 impl Staged {
@@ -87,10 +86,10 @@ impl Staged {
     pub(in crate::stream) const NONE: &Self = &Self {
         messages: 0,
         bytes: 0,
-        ids: BTreeSet::new(),
-        subjects: BTreeMap::new(),
-        expected: BTreeMap::new(),
-        sums: BTreeMap::new(),
+        ids: SortedSet::new(),
+        subjects: SortedMap::new(),
+        expected: SortedMap::new(),
+        sums: SortedMap::new(),
     };
 
     /// Adds a checked message, for the checks of those that follow it.

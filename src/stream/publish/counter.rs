@@ -23,6 +23,7 @@ use super::header_edit;
 use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{LoadId, RequestId, Sequence};
+use crate::sorted::SortedMap;
 use crate::stream::contents::Contents;
 use crate::stream::index::StreamIndex;
 use crate::stream::transform::SubjectTransform;
@@ -55,7 +56,7 @@ fn sum(text: &str) -> Result<BigInt, ApiError> {
 }
 
 /// The sums of source streams, by stream and subject.
-type Sources = BTreeMap<String, BTreeMap<String, String>>;
+type Sources = SortedMap<String, BTreeMap<String, String>>;
 
 fn read_sources(text: &[u8]) -> Result<Sources, ApiError> {
     go_json::from_slice(text).map_err(|_| ApiError::MESSAGE_COUNTER_BROKEN)
@@ -133,10 +134,10 @@ struct Running {
 /// The cached sums of one leadership, and the publishes that wait for uncached ones.
 #[derive(Debug, Default)]
 pub(in crate::stream) struct Counters {
-    running: BTreeMap<Bytes, Running>,
+    running: SortedMap<Bytes, Running>,
     /// Sums read from the store for waiting publishes. `None` while the read is in progress.
-    read: BTreeMap<Bytes, (Sequence, Option<Result<Sum, ApiError>>)>,
-    reads: BTreeMap<LoadId, (Bytes, Sequence)>,
+    read: SortedMap<Bytes, (Sequence, Option<Result<Sum, ApiError>>)>,
+    reads: SortedMap<LoadId, (Bytes, Sequence)>,
     waiting: VecDeque<Waiting>,
     /// Bytes of the waiting publishes.
     bytes: u64,

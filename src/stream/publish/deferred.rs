@@ -4,7 +4,7 @@
 //! Invariant: those make no publish fail, and one without interest evicts no other message. A publish
 //! therefore waits for a [`Reason`], and later ones wait behind it.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use super::inflight::{Flight, PendingKind};
 use super::{Entry, Proposal, Publisher};
 use crate::context::Context;
 use crate::ids::{RequestId, Sequence};
+use crate::sorted::SortedMap;
 use crate::stream::index::{Filters, message_size};
 use crate::stream::retention::limits::RetentionLimits;
 use crate::stream::schedule::cannot_fire;
@@ -69,7 +70,7 @@ pub(crate) struct Deferred {
     /// The bytes of such publishes since the stream last had none.
     unwanted_bytes: u64,
     /// The message ids of the skips in flight, by proposed sequence.
-    skipped: BTreeMap<Sequence, Bytes>,
+    skipped: SortedMap<Sequence, Bytes>,
 }
 
 impl Deferred {

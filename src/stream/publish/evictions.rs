@@ -3,13 +3,14 @@
 //! Each message evicts one at most. Other streams rely on the estimate, so it is low where the size is
 //! unknown. An atomic batch cannot wait for its own messages, so [`BatchEvictions`] follows each of them.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use super::checks::Checks;
 use super::inflight::Flight;
 use crate::context::Context;
 use crate::ids::Sequence;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::stream::index::StreamIndex;
 use crate::stream::retention::limits::{RetentionLimits, allows_rollups};
 
@@ -105,10 +106,10 @@ impl Checks<'_> {
 pub(super) struct BatchEvictions {
     /// The sizes of the batch's messages.
     sizes: Vec<u64>,
-    subjects: BTreeMap<u64, Revisions>,
+    subjects: SortedMap<u64, Revisions>,
     /// The number of evicted messages, and those of their sequences that are known.
     count: u64,
-    gone: BTreeSet<Sequence>,
+    gone: SortedSet<Sequence>,
     /// All messages before this one are evicted.
     first: Sequence,
 }

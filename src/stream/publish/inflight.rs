@@ -4,7 +4,7 @@
 //! Upstream: `clseq`, `inflight`, `expectedPerSubjectInProcess` and `clusteredCounterTotal` of
 //! `stream` in `server/stream.go`. All of this state is dropped when the leadership ends.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 
 use bytes::Bytes;
 use hashbrown::HashTable;
@@ -23,6 +23,7 @@ use crate::canary::inject_bug;
 use crate::context::Context;
 use crate::ids::{Index, RequestId, Sequence};
 use crate::outbox::Outbox;
+use crate::sorted::SortedMap;
 use crate::stream::contents::Contents;
 use crate::stream::schedule::{Firings, Schedules};
 use crate::stream::staging::StagedBatch;
@@ -114,7 +115,7 @@ pub(crate) struct Leadership {
     /// Schedules that are firing.
     pub(super) firings: Firings,
     /// Traced messages in flight, by proposed sequence.
-    traces: BTreeMap<Sequence, RequestId>,
+    traces: SortedMap<Sequence, RequestId>,
     /// Removals of expired messages in flight.
     pub(super) expiring: u32,
     /// Deletes and purges of clients in flight.

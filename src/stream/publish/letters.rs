@@ -6,7 +6,6 @@
 //! Invariant: the stream has stored each letter that the consumer holds up to the position, unless its
 //! number is in one of the position's gaps. It stores no further letter up to there.
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -18,6 +17,7 @@ use crate::context::Context;
 use crate::event::ClientMessage;
 use crate::ids::Sequence;
 use crate::raft::Raft;
+use crate::sorted::SortedMap;
 use crate::stream::origins::{Origins, source_field};
 use crate::time::Time;
 use crate::wire::ApiError;
@@ -33,7 +33,7 @@ const MAX_GAPS: usize = 16;
 type Position = (u64, Vec<(u64, u64)>);
 
 /// The position of each consumer that a leader has proposed, until it is committed.
-pub(super) type Proposed = BTreeMap<String, Position>;
+pub(super) type Proposed = SortedMap<String, Position>;
 
 /// The bytes of a `Nats-Stream-Source` that list gaps. They do not count towards `max_msg_size`, or a
 /// refused letter could cause the refusal of the next.

@@ -4,13 +4,14 @@
 //! nats-server proposes expiry only for streams with subject delete markers, one delete per message.
 //! jetwake uses one purge for a run at the front. nats-server replicas understand both operations.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use core::mem::replace;
 
 use bytes::Bytes;
 
 use crate::context::Context;
 use crate::ids::Sequence;
+use crate::sorted::SortedMap;
 use crate::stream::contents::Contents;
 use crate::stream::index::StreamIndex;
 use crate::stream::publish::Proposal;
@@ -99,7 +100,7 @@ impl Remover {
         ended: &[Sequence],
         gets_marker: impl Fn(Sequence, &Bytes) -> bool,
     ) {
-        let mut ending = BTreeMap::new();
+        let mut ending = SortedMap::new();
         for &sequence in ended.iter().take_while(|sequence| index.require(**sequence).is_ok()) {
             let Some((subject, messages)) = index.subject_of(sequence) else { continue };
             let subject = Bytes::copy_from_slice(subject);

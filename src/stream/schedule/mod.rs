@@ -32,6 +32,7 @@ use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{LoadId, Sequence};
 use crate::internal::work::Scheduler;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::subject;
 use crate::time::{Duration, Time, WallClock};
 use crate::wire::{ApiError, GoTime, StreamMessage, StreamMessageView};
@@ -311,14 +312,14 @@ struct Settings {
 /// The schedules that are firing under one leadership.
 #[derive(Debug, Default)]
 pub(super) struct Firings {
-    reads: BTreeMap<LoadId, Firing>,
+    reads: SortedMap<LoadId, Firing>,
     /// The subjects of schedules whose message is being read or is in flight.
-    busy: BTreeSet<Bytes>,
+    busy: SortedSet<Bytes>,
     after: Time,
     /// The wall-clock time of the first step. Firings that were due before it collapse into one.
     since: Option<i64>,
     /// Produced messages that have yet to be checked and proposed, in the order of firing.
-    ready: BTreeMap<(i64, Sequence), (Bytes, Schedule, Published)>,
+    ready: SortedMap<(i64, Sequence), (Bytes, Schedule, Published)>,
 }
 
 impl Firings {

@@ -13,6 +13,7 @@ use super::{Repeat, Schedule, Schedules, next_firing_in};
 use crate::event::StoreMark;
 use crate::ids::{Index, Sequence};
 use crate::limits::Limits;
+use crate::sorted::sort_by_key;
 use crate::stream::Stream;
 use crate::stream::index::StreamIndex;
 use crate::stream::publish::header::Fields;
@@ -63,7 +64,7 @@ impl Schedules {
             .values()
             .filter(|it| it.repeats_since.is_some() && index.contains(it.sequence));
         let mut times: Vec<_> = repeating.map(|it| (it.sequence, it.next)).collect();
-        times.sort_by_key(|(_, next)| *next);
+        sort_by_key(&mut times, |(_, next)| *next);
         times
     }
 

@@ -1,6 +1,5 @@
 //! The leader's side of a scrub: walks the stream and compares each range with the other members.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -13,6 +12,7 @@ use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{Index, LoadId, PeerId, Sequence};
 use crate::outbox::Outbox;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::stream::contents::Contents;
 use crate::stream::turn::{Peers, Turn};
 use crate::subject::{self, Subject};
@@ -36,7 +36,7 @@ pub(super) struct LeaderScrub {
     /// The members queried in this round.
     queried: Arc<[PeerId]>,
     /// Members that have ever responded, and so are jetwake nodes.
-    jetwake_peers: BTreeSet<PeerId>,
+    jetwake_peers: SortedSet<PeerId>,
     differences: Vec<Difference>,
     /// The inbox of a timed-out query, kept open for members that have never responded. A late
     /// response shows that one is a jetwake node.
@@ -75,7 +75,7 @@ struct Query {
     own: RangeDigest,
     inbox: Subject,
     until: Time,
-    answers: BTreeMap<PeerId, (RangeDigest, Index)>,
+    answers: SortedMap<PeerId, (RangeDigest, Index)>,
 }
 
 /// The outcome of a query.
@@ -110,7 +110,7 @@ impl Query {
 
 impl LeaderScrub {
     /// Creates a scrub whose first round starts after a pause.
-    pub(super) fn new(context: &Context<'_>, jetwake_peers: BTreeSet<PeerId>) -> Self {
+    pub(super) fn new(context: &Context<'_>, jetwake_peers: SortedSet<PeerId>) -> Self {
         Self {
             step: Step::Idle { until: context.now + context.timers.comparison_rest },
             next: Sequence::ZERO,
@@ -183,7 +183,7 @@ impl LeaderScrub {
     }
 
     /// Closes its inboxes, and returns the members that are known to be jetwake nodes.
-    pub(super) fn stop(self, out: &mut Outbox) -> BTreeSet<PeerId> {
+    pub(super) fn stop(self, out: &mut Outbox) -> SortedSet<PeerId> {
         if let Step::Querying(query) = self.step {
             out.unsubscribe(&query.inbox);
         }
@@ -270,7 +270,7 @@ impl LeaderScrub {
         let query = Comparison { sender: turn.peers.me, first, last, says }.to_bytes();
         let inbox = turn.ask(self.queried.clone(), subject::comparison(&turn.contents.sync), query);
         let (until, answers) =
-            (turn.context.now + turn.context.timers.catchup_start, BTreeMap::new());
+            (turn.context.now + turn.context.timers.catchup_start, SortedMap::new());
         self.step = Step::Querying(Query { first, last, own, inbox, until, answers });
         None
     }
@@ -345,7 +345,7 @@ impl LeaderScrub {
         let until = turn.context.now + turn.context.timers.comparison_rest;
         self.step = Step::Idle { until };
         let differences = core::mem::take(&mut self.differences);
-        let wrong: BTreeSet<_> = differences.iter().flat_map(|run| &run.wrong).copied().collect();
+        let wrong: SortedSet<_> = differences.iter().flat_map(|run| &run.wrong).copied().collect();
         let complete = self.next > self.through && !self.open;
         if complete || !differences.is_empty() {
             let remains = |run: &&Difference| run.wrong.is_empty() || self.repairing;

@@ -19,7 +19,6 @@ mod member;
 mod reading;
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -28,6 +27,7 @@ use super::contents::Contents;
 use super::turn::{Peers, Turn};
 use crate::context::Context;
 use crate::ids::{PeerId, Sequence};
+use crate::sorted::SortedSet;
 use crate::subject::Subject;
 use crate::time::Time;
 
@@ -47,7 +47,7 @@ pub(super) struct Scrubber {
     request: Option<Box<DigestRequest>>,
     /// Members known to be jetwake nodes, from their requests or responses since this process
     /// started.
-    jetwake_peers: BTreeSet<PeerId>,
+    jetwake_peers: SortedSet<PeerId>,
     /// The ranges that the leader has so far reported as wrong on this replica.
     wrong: Vec<(Sequence, Sequence)>,
 }

@@ -75,7 +75,7 @@ impl StreamConfig {
     ) -> impl Iterator<Item = (&StreamSource, Option<SourceConsumer>)> {
         self.mirror.iter().chain(&self.sources).enumerate().map(|(position, source)| {
             let json = self.metadata.get(&consumer_key(position));
-            (source, json.and_then(|json| serde_json::from_str(json).ok()))
+            (source, json.and_then(|json| serde_json::from_slice(json.as_bytes()).ok()))
         })
     }
 

@@ -2,7 +2,6 @@
 //! timeout.
 
 use core::ops::Range;
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use jetwake::command::{Answer, Message};
@@ -10,6 +9,7 @@ use jetwake::config::GroupKind;
 use jetwake::event::Request;
 use jetwake::ids::{ByteCount, GroupId, Index, RequestId, Sequence};
 use jetwake::limits::Limits;
+use jetwake::sorted::SortedMap;
 use jetwake::time::Duration;
 use serde::Deserialize;
 
@@ -170,7 +170,7 @@ pub struct Client {
     published: u64,
     /// The unanswered requests, and whether it still waits for each. Those that timed out stay for
     /// late responses.
-    asked: BTreeMap<RequestId, (Task, bool)>,
+    asked: SortedMap<RequestId, (Task, bool)>,
     waiting: usize,
     resting: usize,
     /// The remaining deletes of the current run.
@@ -273,7 +273,7 @@ impl Client {
             number,
             dice,
             published: 0,
-            asked: BTreeMap::new(),
+            asked: SortedMap::new(),
             waiting: 0,
             resting: 0,
             deletes_left: 0,

@@ -1,10 +1,9 @@
 //! The requests of one group's clients and the responses, against which the replicas are checked.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use hashbrown::HashMap;
 use jetwake::ids::Sequence;
+use jetwake::sorted::{SortedMap, SortedSet};
 use rustc_hash::FxBuildHasher;
 
 use crate::administration::Administration;
@@ -56,14 +55,14 @@ pub struct History {
     by_id: HashMap<Bytes, usize, FxBuildHasher>,
     /// The acknowledged sequences of each message. It has several if it was published again after
     /// its removal.
-    acknowledged: BTreeMap<usize, BTreeSet<Sequence>>,
-    by_sequence: BTreeMap<Sequence, usize>,
+    acknowledged: SortedMap<usize, SortedSet<Sequence>>,
+    by_sequence: SortedMap<Sequence, usize>,
     /// The requested deletes, and whether each was acknowledged.
-    deletes: BTreeMap<Sequence, bool>,
+    deletes: SortedMap<Sequence, bool>,
     purges: Vec<Purge>,
     batches: Vec<Batch>,
     /// The numbers of the messages that a plain group has acknowledged.
-    committed: BTreeSet<usize>,
+    committed: SortedSet<usize>,
     /// The number of acknowledgements, including repeated ones.
     acknowledgements: u64,
     pub deliveries: Deliveries,
@@ -73,9 +72,9 @@ pub struct History {
     /// Whether the group may have lost acknowledged changes. Other rules then decide which.
     is_lossy: bool,
     /// The sequences at which a rescue has kept another message than the one that was committed.
-    disputed: BTreeSet<Sequence>,
+    disputed: SortedSet<Sequence>,
     /// The messages of a survivor's records that the lost majority had replaced.
-    revived: BTreeSet<usize>,
+    revived: SortedSet<usize>,
 }
 
 impl History {

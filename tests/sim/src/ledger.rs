@@ -9,6 +9,7 @@ use bytes::Bytes;
 use hashbrown::HashMap;
 use jetwake::command::LogChange;
 use jetwake::ids::{GroupId, Index, Term};
+use jetwake::sorted::SortedMap;
 use rustc_hash::FxBuildHasher;
 use smallvec::SmallVec;
 
@@ -23,7 +24,7 @@ use crate::trace::digest;
 /// The ledgers of all groups.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    groups: BTreeMap<GroupId, GroupLedger>,
+    groups: SortedMap<GroupId, GroupLedger>,
 }
 
 /// The ledger of one group.

@@ -16,7 +16,7 @@
 mod disk;
 mod message;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use jetwake::Setup;
@@ -27,6 +27,7 @@ use jetwake::ids::{GroupId, GroupName, Index, PeerId, RequestId, Term};
 use jetwake::limits::{Limits, Timers};
 use jetwake::node::Node;
 use jetwake::raft::{Health, Status};
+use jetwake::sorted::SortedMap;
 use jetwake::subject::{self, Subject};
 use jetwake::time::{Duration, Time};
 use jetwake::wire::control::Channel;
@@ -67,7 +68,7 @@ pub struct Lone {
     applied: Vec<Applied>,
     reports: Vec<Report>,
     news: Vec<CheckpointUpdate>,
-    answers: BTreeMap<RequestId, Answer>,
+    answers: SortedMap<RequestId, Answer>,
     requests: u64,
 }
 
@@ -147,7 +148,7 @@ impl Lone {
             applied: Vec::new(),
             reports: Vec::new(),
             news: Vec::new(),
-            answers: BTreeMap::new(),
+            answers: SortedMap::new(),
             requests: 0,
         };
         lone.open();

@@ -1,9 +1,10 @@
 //! The event log of a run, from which both the text and the HTML report are made.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use jetwake::command::Role;
 use jetwake::ids::{GroupId, Index, Term};
+use jetwake::sorted::SortedMap;
 use jetwake::time::{Duration, Time};
 
 use crate::network::Machine;
@@ -135,7 +136,7 @@ pub struct Record {
     left_out: u64,
     happenings: VecDeque<Happening>,
     /// The last discarded entry for each lasting state.
-    before: BTreeMap<(Machine, Option<GroupId>, Lasting), Happening>,
+    before: SortedMap<(Machine, Option<GroupId>, Lasting), Happening>,
 }
 
 /// A state of a machine that lasts until the next entry of its kind.
@@ -150,7 +151,7 @@ impl Record {
     /// An event log that keeps the last `most` entries.
     pub fn new(machines: usize, detail: Detail, most: usize) -> Self {
         let happenings = VecDeque::new();
-        let before = BTreeMap::new();
+        let before = SortedMap::new();
         Self { machines, detail, most: most.max(1), left_out: 0, happenings, before }
     }
 

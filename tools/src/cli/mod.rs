@@ -35,6 +35,7 @@ mod tap;
 
 use std::fmt::Display;
 use std::io::{IsTerminal, Write};
+use std::pin::Pin;
 use std::process::ExitCode;
 
 use crate::decode::shorten;
@@ -250,6 +251,8 @@ fn flag_or_variable<T, E: Display>(
 
 /// Runs a future on a single-threaded runtime.
 fn block_on<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    // With the future's own type, each caller would compile the scheduler again.
+    let future: Pin<Box<dyn Future<Output = _> + '_>> = Box::pin(future);
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(future)
 }
 

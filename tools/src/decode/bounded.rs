@@ -1,7 +1,9 @@
 //! A map of limited size that evicts its oldest entry when it is full.
 
 use std::borrow::Borrow;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+
+use jetwake::sorted::SortedMap;
 
 /// Far more than the number of groups or active inboxes in a cluster.
 const MAX_ENTRIES: usize = 16 * 1024;
@@ -9,14 +11,14 @@ const MAX_ENTRIES: usize = 16 * 1024;
 /// A map with FIFO eviction. An evicted key can be inserted again.
 #[derive(Clone, Debug)]
 pub(crate) struct BoundedMap<K, V> {
-    entries: BTreeMap<K, V>,
+    entries: SortedMap<K, V>,
     /// The keys in insertion order.
     order: VecDeque<K>,
 }
 
 impl<K, V> Default for BoundedMap<K, V> {
     fn default() -> Self {
-        Self { entries: BTreeMap::new(), order: VecDeque::new() }
+        Self { entries: SortedMap::new(), order: VecDeque::new() }
     }
 }
 

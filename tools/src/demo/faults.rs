@@ -1,13 +1,14 @@
 //! The faults injected while the client publishes: kills, deletes, a snapshot and restarts.
 
 use std::cell::RefCell;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use indicatif::{HumanBytes, HumanCount};
 use jetwake::command::Answer;
 use jetwake::event::Request;
 use jetwake::ids::Sequence;
+use jetwake::sorted::SortedSet;
 use jetwake::wire::ApiError;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
@@ -261,8 +262,8 @@ impl FaultInjector<'_> {
         const STEP: &str = "deleting messages";
         let mut deletes = Deletes {
             todo: (1..=through / DELETED_EVERY).map(|n| n * DELETED_EVERY).collect(),
-            pending: BTreeSet::new(),
-            retried: BTreeSet::new(),
+            pending: SortedSet::new(),
+            retried: SortedSet::new(),
         };
         let count = deletes.todo.len() as u64;
         let bar = self.reporter.bar("deleting", count);
@@ -285,9 +286,9 @@ impl FaultInjector<'_> {
 /// The delete requests that have not completed, by sequence.
 struct Deletes {
     todo: VecDeque<u64>,
-    pending: BTreeSet<u64>,
+    pending: SortedSet<u64>,
     /// Deletes that were sent before without a response, and may have been applied.
-    retried: BTreeSet<u64>,
+    retried: SortedSet<u64>,
 }
 
 impl Deletes {

@@ -3,7 +3,7 @@
 //! Its simulated disk and state machine complete every command immediately, and its outgoing
 //! messages are discarded.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use jetwake::command::{Command, LogChange, Report};
@@ -13,6 +13,7 @@ use jetwake::ids::{ByteCount, GroupId, GroupName, Index, RequestId};
 use jetwake::limits::{Limits, Timers};
 use jetwake::node::Node;
 use jetwake::raft::Status;
+use jetwake::sorted::SortedMap;
 use jetwake::subject::Subject;
 use jetwake::time::{Duration, Time};
 use jetwake::wire::{AppendEntry, DomainState, PeerState, RaftSnapshot};
@@ -28,7 +29,7 @@ const CACHE: ByteCount = ByteCount::new(64 * 1024);
 pub(super) struct Observer {
     node: Node,
     /// The records that are not applied yet. The node never loads any others.
-    log: BTreeMap<Index, Bytes>,
+    log: SortedMap<Index, Bytes>,
     /// The reason why the node rejected the last message, if it did.
     refused: Option<String>,
 }
@@ -66,7 +67,7 @@ impl Observer {
             groups: vec![GroupConfig { name: group.clone(), members: Vec::new(), kind }],
         };
         let node = Node::new(config).expect("a plain group with a valid name");
-        let mut observer = Self { node, log: BTreeMap::new(), refused: None };
+        let mut observer = Self { node, log: SortedMap::new(), refused: None };
         let disk = disk_before(group, entry);
         observer.handle(now, Event::Opened { group: GROUP, disk });
         let request = Request::Observe { observer: true };

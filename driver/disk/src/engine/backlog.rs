@@ -1,8 +1,9 @@
 //! A queue of items whose data a chore reads before the engine needs it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
+use jetwake::sorted::SortedMap;
 
 use crate::chore::{Chore, Chores};
 use crate::reader::{Reader, Source};
@@ -14,7 +15,7 @@ const BLOCKS: u64 = 16;
 const ITEMS_PER_BLOCK: u64 = 16;
 
 /// The stored bytes of intact extents, by their position and length.
-type Data = BTreeMap<(Position, u32), Bytes>;
+type Data = SortedMap<(Position, u32), Bytes>;
 
 pub(super) struct Backlog<T> {
     items: VecDeque<T>,

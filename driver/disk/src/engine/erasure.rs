@@ -4,10 +4,11 @@
 //! start needs the old data, and the reader overwrites all data of the segment that has no extent.
 //! Headers, changes and live data keep their bytes, so a crash in between loses nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
+
+use jetwake::sorted::{SortedMap, SortedSet};
 
 use super::Engine;
 use super::indexing::Referenced;
@@ -23,15 +24,15 @@ type Outcome = Arc<OnceLock<bool>>;
 #[derive(Default)]
 pub(super) struct Overwriting {
     /// Those that wait for the next index.
-    planned: BTreeMap<u32, Option<u64>>,
+    planned: SortedMap<u32, Option<u64>>,
     /// Those that wait for the index that is being written.
-    indexing: BTreeMap<u32, Option<u64>>,
+    indexing: SortedMap<u32, Option<u64>>,
     /// Those that the reader has.
-    running: BTreeMap<u32, (Option<u64>, Outcome)>,
+    running: SortedMap<u32, (Option<u64>, Outcome)>,
 }
 
 impl Overwriting {
-    pub(super) fn segments(&self) -> BTreeSet<u32> {
+    pub(super) fn segments(&self) -> SortedSet<u32> {
         self.planned
             .keys()
             .chain(self.indexing.keys())

@@ -49,12 +49,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use jetwake::command::Destination;
 use jetwake::ids::PeerId;
+use jetwake::sorted::SortedMap;
 use jetwake::subject::Subject;
 use thiserror::Error;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use crate::LOG;
+use crate::{Compiled, LOG};
 
 pub use client_link::ClientLink;
 pub use connection::ConnectionError;
@@ -237,7 +238,7 @@ struct Shared {
     bounds: Arc<Bounds>,
     seed: u64,
     /// The peers that are dialed. Only a reload takes the write lock.
-    peers: watch::Sender<BTreeMap<PeerId, Arc<PeerLink>>>,
+    peers: watch::Sender<SortedMap<PeerId, Arc<PeerLink>>>,
     /// The names of all peers, including those reached through a NATS server.
     peer_names: watch::Sender<Vec<String>>,
     dials_peers: bool,
@@ -281,6 +282,20 @@ impl Transport {
     /// Like [`start`](Self::start). With a `discovery`, that finds the peers.
     #[doc(hidden)]
     pub async fn start_with(
+        settings: TransportSettings,
+        discovery: Option<discovery::Start>,
+    ) -> Result<(Self, mpsc::Receiver<Inbound>), TransportError> {
+        Self::compiled(settings, discovery).await
+    }
+
+    fn compiled(
+        settings: TransportSettings,
+        discovery: Option<discovery::Start>,
+    ) -> Compiled<'static, Result<(Self, mpsc::Receiver<Inbound>), TransportError>> {
+        Box::pin(Self::assemble(settings, discovery))
+    }
+
+    async fn assemble(
         settings: TransportSettings,
         discovery: Option<discovery::Start>,
     ) -> Result<(Self, mpsc::Receiver<Inbound>), TransportError> {

@@ -1,9 +1,10 @@
 //! Reads the blocks of a configuration. A key that no code takes is an error.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use jetwake::sorted::SortedSet;
 use jetwake_net::text::{number, printable};
 
 use super::syntax::{Key, Kind, Value};
@@ -187,7 +188,7 @@ fn is_same(a: &Value, b: &Value) -> bool {
 }
 
 /// The kinds of guard in a value, as positions in [`GUARDS`].
-fn guards_in(value: &Value) -> BTreeSet<usize> {
+fn guards_in(value: &Value) -> SortedSet<usize> {
     let of_entry = |(key, value): &(Key, Value)| {
         let is_off = matches!(&value.kind, Kind::Text(text)
             if ["", "false", "off", "no"].contains(&&*text.to_lowercase()));
@@ -197,7 +198,7 @@ fn guards_in(value: &Value) -> BTreeSet<usize> {
         own.chain(guards_in(value)).collect::<Vec<_>>()
     };
     match &value.kind {
-        Kind::Text(_) => BTreeSet::new(),
+        Kind::Text(_) => SortedSet::new(),
         Kind::List(items) => items.iter().flat_map(guards_in).collect(),
         Kind::Block(entries) => entries.iter().flat_map(of_entry).collect(),
     }

@@ -8,7 +8,6 @@
 //! of the stream or consumer.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -21,6 +20,7 @@ use crate::cluster::levels::add_version;
 use crate::ids::RequestId;
 use crate::internal::api_json::refusal;
 use crate::limits::Limits;
+use crate::sorted::SortedMap;
 use crate::subject::Subject;
 use crate::time::{Duration, Time};
 use crate::wire::{
@@ -58,9 +58,9 @@ pub struct Gathering {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Told {
     /// Stream info.
-    Streams(BTreeMap<String, Option<Box<StreamInfo>>>),
+    Streams(SortedMap<String, Option<Box<StreamInfo>>>),
     /// A stream name, and the info of its consumers.
-    Consumers(String, BTreeMap<String, Option<Box<ConsumerInfo>>>),
+    Consumers(String, SortedMap<String, Option<Box<ConsumerInfo>>>),
 }
 
 impl Told {
@@ -173,14 +173,14 @@ impl Gathering {
 }
 
 /// The names that have no response yet.
-fn unanswered<T>(responses: &BTreeMap<String, Option<T>>) -> impl Iterator<Item = &str> {
+fn unanswered<T>(responses: &SortedMap<String, Option<T>>) -> impl Iterator<Item = &str> {
     responses.iter().filter(|(_, info)| info.is_none()).map(|(name, _)| name.as_str())
 }
 
 /// Returns the info received. Adds the other names to `untold` as missing, unless they have been
 /// deleted in the meantime.
 fn known<T>(
-    responses: BTreeMap<String, Option<T>>,
+    responses: SortedMap<String, Option<T>>,
     untold: &mut Untold,
     gone: impl Fn(&str) -> bool,
 ) -> Vec<T> {
@@ -198,7 +198,7 @@ fn known<T>(
 /// All scatter-gather requests in progress, by reply inbox.
 #[derive(Debug, Default)]
 pub struct Gatherings {
-    open: BTreeMap<Subject, (Time, Gathering)>,
+    open: SortedMap<Subject, (Time, Gathering)>,
     /// The total number of streams and consumers that they cover.
     assets: usize,
     /// The time of the next retry and timeout check.

@@ -4,7 +4,7 @@
 //!
 //! Upstream: `jsClusteredStreamUpdateRequest` in `server/jetstream_cluster.go`.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -32,6 +32,7 @@ use crate::jetstream::api::rules::requests::{Asked, DeliveryFacts};
 use crate::jetstream::link::bad_request;
 use crate::limits::Limits;
 use crate::machine::ACCOUNT;
+use crate::sorted::SortedMap;
 use crate::subject::{Subject, info_reply_subject};
 use crate::time::{Duration, Time};
 use crate::wire::{ApiError, ClientInfo, ClusterInfo, GoTime, ResponseType, read_json};
@@ -57,7 +58,7 @@ pub(super) struct Proposals {
     /// The first one waits for the shard's findings.
     queue: VecDeque<ApiChange>,
     /// Those that wait for their group's info, by inbox.
-    lookups: BTreeMap<Subject, Lookup>,
+    lookups: SortedMap<Subject, Lookup>,
 }
 
 #[derive(Debug)]

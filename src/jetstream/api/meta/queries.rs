@@ -2,7 +2,6 @@
 //! replicas for the state of streams and consumers.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -24,6 +23,7 @@ use crate::ids::RequestId;
 use crate::jetstream::api::request::{ApiRequest, Part};
 use crate::options::ConfiguredStream;
 use crate::outbox::Outbox;
+use crate::sorted::{SortedMap, sort_by_key};
 use crate::subject::{Subject, collide, info_reply_subject};
 use crate::time::Time;
 use crate::wire::{
@@ -208,7 +208,7 @@ impl<'a> Query<'a> {
         let configured = self.configured.iter().filter(|one| captures(&one.subjects, part));
         let mut all: Vec<_> = assigned.map(|(key, stream)| (&key.name, Some(stream))).collect();
         all.extend(configured.map(|stream| (&stream.name, None)));
-        all.sort_by_key(|(name, _)| *name);
+        sort_by_key(&mut all, |(name, _)| *name);
         all
     }
 
@@ -248,7 +248,7 @@ impl<'a> Query<'a> {
     }
 
     fn list_streams(&self, part: &Part) -> Gathering {
-        let (mut told, mut untold) = (BTreeMap::new(), Untold::default());
+        let (mut told, mut untold) = (SortedMap::new(), Untold::default());
         let (page, named) = page(self.streams(part), part, MAX_LIST_ITEMS);
         for (name, stream) in named {
             let Some(stream) = stream else {
@@ -283,7 +283,7 @@ impl<'a> Query<'a> {
 
     fn list_consumers(&self, stream: String, part: &Part) -> Result<Gathering, ApiError> {
         let stream_offline = self.stream(&self.key(&stream)).ok().and_then(Assigned::offline);
-        let (mut told, mut untold) = (BTreeMap::new(), Untold::default());
+        let (mut told, mut untold) = (SortedMap::new(), Untold::default());
         let consumers = match self.consumers(&stream) {
             // Upstream: `jsClusteredConsumerListRequest` lists nothing for a missing stream.
             Err(_) if !self.meta.is_standalone() => Vec::new(),

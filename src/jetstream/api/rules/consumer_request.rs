@@ -16,6 +16,7 @@ use crate::cluster::placement::preferred;
 use crate::cluster::servers::Servers;
 use crate::ids::PeerId;
 use crate::random::Random;
+use crate::sorted::sort_by_key;
 use crate::wire::{
     AckPolicy, ApiError, ClientInfo, ConsumerAssignment, ConsumerConfig, DeliverPolicy, GoTime,
     RaftGroup, RetentionPolicy, StreamAssignment, StreamConfig,
@@ -341,7 +342,7 @@ fn scaled(
         let mut more = of_stream.to_vec();
         more.retain(|peer| !stay.contains(peer));
         random.shuffle(&mut more);
-        more.sort_by_key(|peer| grounds.servers.rank(peer));
+        sort_by_key(&mut more, |peer| grounds.servers.rank(peer));
         stay.extend(more.into_iter().take(missing));
         group.scale_up = true;
     } else {

@@ -102,7 +102,7 @@ impl Origin {
             });
         }
         let (_, json) = group.newer.iter().find(|(name, _)| *name == Self::FIELD)?;
-        serde_json::from_str(json).ok().filter(|it: &Self| it.resizes == group.resizes)
+        serde_json::from_slice(json.as_bytes()).ok().filter(|it: &Self| it.resizes == group.resizes)
     }
 
     /// Passes the origin on to the assignment that replaces `before`.

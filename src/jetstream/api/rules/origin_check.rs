@@ -2,7 +2,7 @@
 //!
 //! Upstream: `checkStreamCfg` in `server/stream.go`, with the same error codes and texts.
 
-use alloc::collections::{BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 
@@ -10,6 +10,7 @@ use super::stream_check::{ensure, invalid, is_valid_name};
 use crate::cluster::assignments::StreamKey;
 use crate::cluster::configs::is_reserved;
 use crate::cluster::inflight::Foresight;
+use crate::sorted::SortedSet;
 use crate::subject::{collide, is_subset, is_valid_publish};
 use crate::subject_transform::{Transform, TransformError};
 use crate::wire::{ApiError, SourceConsumer, StreamConfig, StreamSource};
@@ -59,7 +60,7 @@ pub(super) fn check_origins(config: &StreamConfig) -> Result<(), ApiError> {
         check_filters(mirror, MIRROR, collide)?;
         require(is_asset_name(&mirror.name), ApiError::MIRROR_INVALID_STREAM_NAME)?;
     }
-    let mut keys = BTreeSet::new();
+    let mut keys = SortedSet::new();
     for (source, key) in config.sources.iter().zip(config.source_keys()) {
         require(is_asset_name(&source.name), ApiError::SOURCE_INVALID_STREAM_NAME)?;
         require(keys.insert(key), ApiError::SOURCE_DUPLICATE_DETECTED)?;
@@ -87,7 +88,7 @@ pub(super) fn check_origins(config: &StreamConfig) -> Result<(), ApiError> {
 
 /// Checks the durable consumers that a mirror or sources name. These set the start and the filter.
 fn check_consumers(config: &StreamConfig) -> Result<(), ApiError> {
-    let mut used = BTreeSet::new();
+    let mut used = SortedSet::new();
     for (source, consumer) in config.origins_with_consumers() {
         let Some(SourceConsumer { name, deliver_subject }) = consumer else { continue };
         let valid = is_asset_name(&name)
@@ -193,7 +194,7 @@ pub(super) fn check_against_origins(
     }
     // Only a path back to this stream is a cycle. nats-server also refuses some pairs of paths to
     // the same origin.
-    let (mut queue, mut seen) = (VecDeque::from([&*config]), BTreeSet::new());
+    let (mut queue, mut seen) = (VecDeque::from([&*config]), SortedSet::new());
     while let Some(stream) = queue.pop_front() {
         for source in stream.mirror.iter().chain(&stream.sources).filter(|it| it.external.is_none())
         {

@@ -19,6 +19,7 @@ use crate::cluster::placement::{Field, Wanted, preferred, select_peers};
 use crate::cluster::servers::Servers;
 use crate::ids::PeerId;
 use crate::random::Random;
+use crate::sorted::sort_by_key;
 use crate::subject::sync_subject_for_stream;
 use crate::wire::{
     ApiError, ClientInfo, ConsumerAssignment, GoTime, RaftGroup, StorageType, StreamAssignment,
@@ -286,7 +287,7 @@ fn replace(
     } else if moves {
         let RaftGroup { mut peers, cluster, .. } = create_group(config, client, grounds, random)?;
         // A cancellation takes the first ones for those that join.
-        peers.sort_by_key(|peer| group.peers.contains(peer));
+        sort_by_key(&mut peers, |peer| group.peers.contains(peer));
         group.peers.retain(|peer| !peers.contains(peer));
         group.peers.extend(peers);
         group.cluster = cluster;

@@ -1,6 +1,6 @@
 //! At the end, no replica has a message id twice, unless the messages came from different sources.
 
-use std::collections::BTreeMap;
+use jetwake::sorted::SortedMap;
 
 use super::acked_kept::Contents;
 use crate::network::Machine;
@@ -17,7 +17,7 @@ pub(crate) fn check_sourced(
     contents: &Contents,
     may_be_lossy: bool,
 ) -> Result<(), String> {
-    let mut held = BTreeMap::new();
+    let mut held = SortedMap::new();
     for (sequence, message) in contents {
         let Some(id) = message.message_id() else { continue };
         let text = id.escape_ascii().to_string();

@@ -4,12 +4,11 @@
 //! Only a fault can end that obligation, by destroying the last copy. A message that the nodes
 //! discard themselves is still owed. In a plain group, entries take the place of messages.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use jetwake::command::StoreChange;
 use jetwake::event::StoreMark;
 use jetwake::ids::{GroupId, Index, Sequence};
+use jetwake::sorted::SortedMap;
 use smallvec::SmallVec;
 
 use super::committed_stays::touched;
@@ -96,7 +95,7 @@ fn is_same(one: &Bytes, other: &Bytes) -> bool {
 pub(crate) struct Survival {
     pub(crate) items: Vec<Item>,
     /// The positions in `items` for each sequence, or for each index of a plain group.
-    places: BTreeMap<u64, SmallVec<[usize; 2]>>,
+    places: SortedMap<u64, SmallVec<[usize; 2]>>,
 }
 
 impl Survival {

@@ -1,7 +1,6 @@
 //! The additions of the program's driver to a node: its options, and the events that its disk and its
 //! clock report on their own. A scripted cluster has no driver, and its nodes get none of these.
 
-use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 
 use jetwake::command::Command;
@@ -11,6 +10,7 @@ use jetwake::ids::{ByteCount, GroupId, Index};
 use jetwake::memory::MemoryDisk;
 use jetwake::node::Node;
 use jetwake::options::{ClientOptions, Options, ServerOptions};
+use jetwake::sorted::SortedSet;
 use jetwake::status::Work;
 use jetwake::time::Duration;
 
@@ -67,7 +67,7 @@ pub(crate) struct Driver {
     pages: Vec<MemoryDisk>,
     hosts: Vec<Host>,
     /// The logs whose compaction a disk is about to request.
-    surveyed: BTreeSet<(Machine, GroupId)>,
+    surveyed: SortedSet<(Machine, GroupId)>,
     pub(super) dice: Dice,
     /// Draws the shards of each process, and the lengths of its turns.
     shard_dice: Dice,
@@ -153,7 +153,7 @@ impl Driver {
             hosts,
             shard_dice: own.fork(),
             memory_dice: own.fork(),
-            surveyed: BTreeSet::new(),
+            surveyed: SortedSet::new(),
             dice,
             engines,
         }

@@ -2,13 +2,13 @@
 //!
 //! Invariant: every judgement here comes from the contents of the disks, not from a node's status.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use jetwake::command::{Command, Report, Role};
 use jetwake::config::GroupKind;
 use jetwake::event::{Damaged, Event};
 use jetwake::ids::{GroupId, Index, Sequence, Term};
+use jetwake::sorted::{SortedMap, SortedSet};
 
 use super::Cluster;
 use crate::checkers::acked_kept::Contents;
@@ -46,15 +46,15 @@ pub(super) struct Losses {
     pub(super) harm: Harm,
     pub(super) in_memory: bool,
     survival: Survival,
-    leaders: BTreeMap<Term, Machine>,
+    leaders: SortedMap<Term, Machine>,
     /// The sequences of the messages that no member could read at some time.
     pub(super) destroyed: Vec<Sequence>,
     /// The messages that a node has failed to read.
     pub(super) found_unreadable: Vec<RangeInclusive<Sequence>>,
     /// The machines whose nodes may have been told of the corrupt records in their logs.
-    found_corrupt: BTreeSet<Machine>,
+    found_corrupt: SortedSet<Machine>,
     /// The machines whose replica was blank before its last damage.
-    damaged_while_blank: BTreeSet<Machine>,
+    damaged_while_blank: SortedSet<Machine>,
     /// The members that were set aside after the faults.
     pub(super) rejoining: Vec<Machine>,
     /// The founder that has begun a second history, until it sets that aside.

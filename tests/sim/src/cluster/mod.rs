@@ -41,13 +41,13 @@ mod turn;
 mod unreliable_catchup;
 mod wait;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use jetwake::command::{Answer, LogChange};
 use jetwake::config::GroupKind;
 use jetwake::event::{Event, Request};
 use jetwake::ids::{GroupId, PeerId, RequestId, Sequence};
+use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::time::{Duration, Time};
 use jetwake::wire::StreamConfig;
 
@@ -96,7 +96,7 @@ pub struct Cluster {
     groups: Vec<GroupKind>,
     numbers: Numbers,
     /// In a self-managed cluster, the machines whose settings for the first stream are not the setup's.
-    own_settings: Option<BTreeMap<Machine, StreamConfig>>,
+    own_settings: Option<SortedMap<Machine, StreamConfig>>,
     assigned: Assigned,
     now: Time,
     dice: Dice,
@@ -111,20 +111,20 @@ pub struct Cluster {
     histories: Vec<History>,
     losses: Vec<losses::Losses>,
     /// The groups whose rules apply again after a loss.
-    resumed: BTreeMap<GroupId, resumption::Resumed>,
+    resumed: SortedMap<GroupId, resumption::Resumed>,
     permits: permits::Permits,
     operator: rescue::Operator,
     restores: restores::Restores,
     /// The machines whose disks hang, each with the steps that wait for it.
-    hung: BTreeMap<Machine, Vec<Due>>,
+    hung: SortedMap<Machine, Vec<Due>>,
     /// The time at which the last replayed or delayed message arrives.
     last_replay: Time,
     /// The processes that have reported a failed disk, each with its incarnation.
-    failed_disks: BTreeSet<(Machine, u32)>,
+    failed_disks: SortedSet<(Machine, u32)>,
     /// The rejected publishes that are not checked yet.
     refusals: Vec<Refusal>,
-    requests: BTreeMap<RequestId, Pending>,
-    answers: BTreeMap<RequestId, Answer>,
+    requests: SortedMap<RequestId, Pending>,
+    answers: SortedMap<RequestId, Answer>,
     requested: u64,
     reader: reader::Reader,
     application: Option<Box<application::Application>>,
@@ -141,7 +141,7 @@ pub struct Cluster {
     events: u64,
     /// For each stream, the last sequence and the message count of its members at the last
     /// falsification.
-    falsified_at: BTreeMap<GroupId, Vec<(Sequence, usize)>>,
+    falsified_at: SortedMap<GroupId, Vec<(Sequence, usize)>>,
     /// Whether the faults have ended. Compound faults and membership changes then stop.
     healed: bool,
     /// The number of calls of [`heal`](Self::heal).
@@ -238,13 +238,13 @@ impl Cluster {
     /// Like [`new`](Self::new), with groups as `jetwake node` runs them: see
     /// [`Event::SelfManaged`].
     pub fn self_managed(seed: u64, setup: Setup) -> Self {
-        Self::create(seed, setup, Some(BTreeMap::new()), None, None)
+        Self::create(seed, setup, Some(SortedMap::new()), None, None)
     }
 
     fn create(
         seed: u64,
         setup: Setup,
-        own_settings: Option<BTreeMap<Machine, StreamConfig>>,
+        own_settings: Option<SortedMap<Machine, StreamConfig>>,
         jetstream: Option<Box<leaves::JetStream>>,
         driver: Option<Box<driver::Driver>>,
     ) -> Self {
@@ -280,16 +280,16 @@ impl Cluster {
             clients: Vec::new(),
             histories: histories(&setup),
             losses: setup.groups.iter().map(|_| losses::Losses::default()).collect(),
-            resumed: BTreeMap::new(),
-            permits: BTreeMap::new(),
+            resumed: SortedMap::new(),
+            permits: SortedMap::new(),
             operator: rescue::Operator::default(),
             restores: restores::Restores::default(),
-            hung: BTreeMap::new(),
-            failed_disks: BTreeSet::new(),
+            hung: SortedMap::new(),
+            failed_disks: SortedSet::new(),
             last_replay: Time::ZERO,
             refusals: Vec::new(),
-            requests: BTreeMap::new(),
-            answers: BTreeMap::new(),
+            requests: SortedMap::new(),
+            answers: SortedMap::new(),
             requested: 0,
             reader: reader::Reader::default(),
             application: None,
@@ -304,7 +304,7 @@ impl Cluster {
             record: Record::new(machines, setup.detail, MAX_LOG_ENTRIES),
             trace: TraceDigest::default(),
             events: 0,
-            falsified_at: BTreeMap::new(),
+            falsified_at: SortedMap::new(),
             healed: false,
             heals: 0,
             own_settings,

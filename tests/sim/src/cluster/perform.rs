@@ -208,7 +208,7 @@ impl Cluster {
             return;
         }
         let incarnation = self.incarnations[machine.0];
-        let in_memory = self.disks[machine.0].in_memory.get(&group).copied();
+        let in_memory = self.disks[machine.0].in_memory.contains(&group).then_some(group);
         self.agenda.put(at, Due::Disk { machine, incarnation, work, in_memory });
     }
 

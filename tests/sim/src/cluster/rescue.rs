@@ -3,11 +3,10 @@
 //! Invariant: the operator confirms a rescue only where the disks show that the group cannot recover
 //! by itself. Any other group that stays stuck fails the run.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use jetwake::command::{Answer, Role};
 use jetwake::event::Request;
 use jetwake::ids::{GroupId, RequestId};
+use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::time::{Duration, Time};
 use serde_json::Value;
 
@@ -29,14 +28,14 @@ pub(super) struct Operator {
     /// The machines that stay down for now.
     pub(super) absent: Vec<Machine>,
     /// The groups whose rescue it has confirmed.
-    pub(super) confirmed: BTreeSet<GroupId>,
+    pub(super) confirmed: SortedSet<GroupId>,
     /// The request for the list of stuck groups.
     listing: Option<RequestId>,
     confirming: Vec<RequestId>,
     /// Whether it waits for the absent machines instead of rescuing more groups.
     rests: bool,
     /// The groups that a former member leads, and since when.
-    usurped: BTreeMap<GroupId, Time>,
+    usurped: SortedMap<GroupId, Time>,
 }
 
 impl Cluster {

@@ -6,11 +6,10 @@
 //!
 //! Invariant: a restored disk has a witness, or is the newest of all. No server could notice any other.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use jetwake::command::{Command, Report};
 use jetwake::event::{Impairment, RecoveryStatus};
 use jetwake::ids::GroupId;
+use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::time::{Duration, Time};
 
 use super::losses::Harm;
@@ -29,15 +28,15 @@ const STRIKES: PerMillion = 350_000;
 pub(super) struct Restores {
     /// `None` in a run without restores.
     dice: Option<Dice>,
-    snapshots: BTreeMap<Machine, Snapshot>,
+    snapshots: SortedMap<Machine, Snapshot>,
     /// Every machine that was ever restored.
-    restored: BTreeSet<Machine>,
+    restored: SortedSet<Machine>,
     /// The machines of the last restore with their count of rollbacks then, until all servers agree on it.
-    open: BTreeMap<Machine, u32>,
+    open: SortedMap<Machine, u32>,
     /// Whether one of them has met a server that is no witness.
     has_partners: bool,
     /// The groups that may have two histories.
-    forked: BTreeSet<GroupId>,
+    forked: SortedSet<GroupId>,
 }
 
 #[derive(Clone, Debug)]
@@ -93,7 +92,7 @@ impl Cluster {
         }
         let first = Machine(dice.place(self.setup.machines));
         let share = [0, 0, 0, 500_000, 1_000_000][dice.place(5)];
-        let mut chosen = BTreeMap::new();
+        let mut chosen = SortedMap::new();
         for machine in self.machines() {
             if machine == first || dice.chance(share) {
                 chosen
@@ -132,7 +131,7 @@ impl Cluster {
     }
 
     /// Whether one of the disks that are `chosen` would have a witness, or be the newest of all.
-    fn is_noticeable(&self, machine: Machine, chosen: &BTreeMap<Machine, Snapshot>) -> bool {
+    fn is_noticeable(&self, machine: Machine, chosen: &SortedMap<Machine, Snapshot>) -> bool {
         let record = |at| match chosen.get(&at) {
             Some(snapshot) => Generations::read(&snapshot.image.generations),
             None => self.generations(at),
@@ -153,7 +152,7 @@ impl Cluster {
             "disks restored"
         };
         self.note(Some(machine), what);
-        let mut groups = BTreeSet::from_iter(self.disks[machine.0].groups());
+        let mut groups = SortedSet::from_iter(self.disks[machine.0].groups());
         let exposed: Vec<_> = groups.iter().map(|group| self.expose(machine, *group)).collect();
         self.disks[machine.0].restore(snapshot.image);
         self.forget_pages(machine);

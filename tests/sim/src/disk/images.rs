@@ -1,19 +1,18 @@
 //! The copies that a disk sets aside, and images of the whole disk.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use jetwake::event::AsideCopy;
 use jetwake::ids::{GroupId, GroupName};
+use jetwake::sorted::{SortedMap, SortedSet};
 
 use super::{Disk, GroupDisk};
 
 /// The contents of a stopped machine's disk.
 #[derive(Clone, Debug)]
 pub(crate) struct Image {
-    groups: BTreeMap<GroupId, GroupDisk>,
+    groups: SortedMap<GroupId, GroupDisk>,
     aside: Vec<(AsideCopy, GroupDisk)>,
-    wiped: BTreeSet<GroupId>,
+    wiped: SortedSet<GroupId>,
     pub(crate) generations: Bytes,
 }
 

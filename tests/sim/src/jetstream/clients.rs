@@ -3,10 +3,9 @@
 //!
 //! Every publish has a number, which starts its payload. None is retried.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use jetwake::event::ClientMessage;
+use jetwake::sorted::SortedMap;
 use jetwake::time::{Duration, Time};
 use serde_json::{Value, json};
 
@@ -64,14 +63,14 @@ pub(crate) struct Clients {
     /// The mean time between two publishes.
     pub(crate) interval: Duration,
     /// The changes that have not succeeded yet, by subject, each with the time of its next attempt.
-    changes: BTreeMap<String, (Value, Time)>,
+    changes: SortedMap<String, (Value, Time)>,
     /// Whether a configuration may differ from the planned one.
     has_updated: bool,
-    requests: BTreeMap<u64, Request>,
+    requests: SortedMap<u64, Request>,
     /// The number of the next publish or request.
     pub(crate) numbered: u64,
     /// The last `Nats-Msg-Id` of each stream.
-    ids: BTreeMap<&'static str, u64>,
+    ids: SortedMap<&'static str, u64>,
     /// The stream, the sequence and the number of each acknowledged publish.
     pub(crate) acknowledged: Vec<(&'static str, u64, u64)>,
     /// Each key's latest revision in any response.
@@ -82,7 +81,7 @@ pub(crate) struct Clients {
     /// The number of the first publish after the faults.
     pub(crate) first_probe: Option<u64>,
     /// The created consumers, each with the number of the first publish after its creation.
-    pub(crate) created: BTreeMap<String, u64>,
+    pub(crate) created: SortedMap<String, u64>,
     pub(crate) keys: KeyHistory,
     pub(crate) batches: FastBatches,
     /// The messages to publish, each after a delay. The cluster takes them.
@@ -122,15 +121,15 @@ impl Clients {
             interval: Duration::from_millis(40 << dice.below(3)).max(slowest),
             changes: plan.streams.iter().map(create).collect(),
             workers: twice.enumerate().map(worker).collect(),
-            requests: BTreeMap::new(),
+            requests: SortedMap::new(),
             has_updated: false,
             numbered: 0,
-            ids: BTreeMap::new(),
+            ids: SortedMap::new(),
             acknowledged: Vec::new(),
             revisions: [0; KEYS],
             draining: false,
             first_probe: None,
-            created: BTreeMap::new(),
+            created: SortedMap::new(),
             keys: KeyHistory::default(),
             batches: FastBatches::default(),
             outbox: Vec::new(),

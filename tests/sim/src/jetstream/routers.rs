@@ -3,11 +3,10 @@
 //! Clients speak the NATS protocol to one router, and move to another when its process ends. A route
 //! keeps the order of its bytes, splits them at random, and loses those in flight when it breaks.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use jetwake::command::ClientCommand;
 use jetwake::event::{ClientEvent, ClientMessage};
+use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::subject::matches;
 use jetwake::time::{Duration, Time};
 use jetwake_router::{ConnectionId, Identity, Limits, Router};
@@ -40,19 +39,19 @@ struct End {
 #[derive(Debug, Default)]
 struct Client {
     connection: Option<(Machine, ConnectionId)>,
-    subscriptions: BTreeSet<Subscription>,
+    subscriptions: SortedSet<Subscription>,
 }
 
 /// The routers, their routes and their clients.
 #[derive(Debug)]
 pub(crate) struct Routers {
     dice: Dice,
-    routers: BTreeMap<Machine, Router>,
-    ends: BTreeMap<(Machine, Machine), End>,
+    routers: SortedMap<Machine, Router>,
+    ends: SortedMap<(Machine, Machine), End>,
     generations: u64,
     /// The time until which each machine cannot establish routes.
-    cut_until: BTreeMap<Machine, Time>,
-    clients: BTreeMap<usize, Client>,
+    cut_until: SortedMap<Machine, Time>,
+    clients: SortedMap<usize, Client>,
     /// The segments that were sent, each with its arrival. The cluster schedules them.
     pub(crate) sent: Vec<(Time, Segment)>,
     /// The messages that clients have received.

@@ -1,13 +1,14 @@
 //! The disk of a [`Lone`](super::Lone) node. It completes, holds or fails writes as the test
 //! chooses, and the test can change its contents.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use jetwake::command::{Command, LogChange, SnapshotFile, StoreChange};
 use jetwake::event::{Damage, Damaged, Event, Failure, Opened, RecoveryStatus, StoreMark};
 use jetwake::ids::{ByteCount, Index, LoadId, WriteId};
 use jetwake::memory::{Buffered, MemoryDisk};
+use jetwake::sorted::SortedSet;
 
 use crate::log::Log;
 use crate::store::Store;
@@ -25,7 +26,7 @@ pub struct LoneDisk {
     pub snapshots_in_parts: bool,
     /// The recovery state until one is written.
     pub standing: RecoveryStatus,
-    unreadable: BTreeSet<Index>,
+    unreadable: SortedSet<Index>,
     log: Buffered<Log>,
     store: Store,
     pages: MemoryDisk,

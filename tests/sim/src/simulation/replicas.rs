@@ -1,7 +1,6 @@
 //! The replicas of an application's state machine, compared with a reference that applies each
 //! committed entry once and never restores a snapshot.
 
-use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::rc::Rc;
 
@@ -11,6 +10,7 @@ use jetwake::event::{Address, Event, Routed, Task};
 use jetwake::ids::{ByteCount, Index, RequestId};
 use jetwake::limits::Limits;
 use jetwake::machine::{Adapter, DurableMachine, Reply, SessionId};
+use jetwake::sorted::SortedMap;
 
 use super::diff::diff;
 use super::{DETERMINISTIC, Invariant, REOPENS, REPLIES, RESTORES, Reopen, Simulation, Workload};
@@ -39,15 +39,15 @@ pub(super) struct Checked<M: DurableMachine> {
     limits: Limits,
     may_fail: bool,
     may_stall: bool,
-    adapters: BTreeMap<Machine, Adapter<M>>,
+    adapters: SortedMap<Machine, Adapter<M>>,
     reference: M,
     /// The committed entries by record and position, with the reference's outputs.
-    log: BTreeMap<(Index, usize), (Bytes, M::Output)>,
+    log: SortedMap<(Index, usize), (Bytes, M::Output)>,
     /// For each entry, the proposals that were neither refused nor committed.
-    open: BTreeMap<Bytes, usize>,
+    open: SortedMap<Bytes, usize>,
     /// The last record that a reply has shown.
     acknowledged: Index,
-    pending: BTreeMap<RequestId, Pending>,
+    pending: SortedMap<RequestId, Pending>,
 }
 
 enum Pending {
@@ -70,12 +70,12 @@ where
             limits: limits.clone(),
             may_fail: simulation.options.faults.contains(&Fault::Crash),
             may_stall: simulation.options.faults.contains(&Fault::SlowDisk),
-            adapters: BTreeMap::new(),
+            adapters: SortedMap::new(),
             reference: (simulation.new_machine)(),
-            log: BTreeMap::new(),
-            open: BTreeMap::new(),
+            log: SortedMap::new(),
+            open: SortedMap::new(),
             acknowledged: Index::ZERO,
-            pending: BTreeMap::new(),
+            pending: SortedMap::new(),
         })
     }
 
@@ -364,7 +364,7 @@ where
 }
 
 /// Notes that a proposal of an entry was committed or refused.
-fn close(open: &mut BTreeMap<Bytes, usize>, entry: &Bytes) -> Result<(), Broken> {
+fn close(open: &mut SortedMap<Bytes, usize>, entry: &Bytes) -> Result<(), Broken> {
     let count = open.get_mut(entry).filter(|count| **count > 0).ok_or_else(|| {
         (REPLIES, format!("commits {} twice, or also refuses it", wording::text(entry)))
     })?;

@@ -23,6 +23,7 @@ use super::connection::{Batch, Connection, Status};
 use super::dial::Dialer;
 use super::sender::Sender;
 use super::warnings::Warning;
+use crate::Compiled;
 use crate::transport::{Drops, Shared};
 
 /// Maximum time that a starting node waits to learn whether the server accepts it.
@@ -87,7 +88,16 @@ pub(in crate::transport) struct ClientsLink {
 impl ClientsLink {
     /// Spawns the connection's task on `tasks`. Fails if the servers that are up reject the first
     /// attempt. Otherwise the task keeps trying.
-    pub(in crate::transport) async fn start(
+    pub(in crate::transport) fn start<'a>(
+        service: Service,
+        leaf: bool,
+        shared: &'a Shared,
+        tasks: &'a mut JoinSet<()>,
+    ) -> Compiled<'a, Result<Self, NatsError>> {
+        Box::pin(Self::connect(service, leaf, shared, tasks))
+    }
+
+    async fn connect(
         Service { access, streams, api }: Service,
         leaf: bool,
         shared: &Shared,

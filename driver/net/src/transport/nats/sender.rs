@@ -1,13 +1,13 @@
 //! Encodes the node's commands for one connection. It runs in the event loop, and hands the output
 //! of a turn to the connection's task in one piece.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use jetwake::FilterTree;
 use jetwake::command::ClientCommand;
 use jetwake::event::ClientMessage;
+use jetwake::sorted::SortedSet;
 use tokio::sync::mpsc;
 
 use super::codec::{Dialect, Outgoing};
@@ -74,7 +74,7 @@ pub(super) struct Sender {
     pub(super) subscriptions: Subscriptions,
     /// The queue groups of a leaf's account. A server passes a leaf's message to a queue group only
     /// if the message names the group.
-    queue_groups: FilterTree<BTreeSet<Bytes>>,
+    queue_groups: FilterTree<SortedSet<Bytes>>,
     /// Whether the core has received the event that output is congested.
     pub(super) congested: bool,
     /// The queue groups of the current message.

@@ -1,10 +1,9 @@
 //! The subscriptions of one connection: those that the core wants, and those that stand for them on
 //! the server.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use jetwake::FilterTree;
+use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::subject::matches;
 
 use super::codec::Dialect;
@@ -64,11 +63,11 @@ pub(super) struct Subscriptions {
     form: Form,
     permission: Permission,
     /// The core's subscriptions that have been sent.
-    wanted: BTreeSet<Key>,
+    wanted: SortedSet<Key>,
     /// Those that cannot be sent, each with the reason.
-    refused: BTreeMap<Key, &'static str>,
+    refused: SortedMap<Key, &'static str>,
     /// The ID of each subscription on the server, and the number of the core's that it stands for.
-    sent: BTreeMap<Key, (usize, usize)>,
+    sent: SortedMap<Key, (usize, usize)>,
     last_id: usize,
     /// The IDs of a client's subscriptions that have no queue group.
     plain: FilterTree<usize>,

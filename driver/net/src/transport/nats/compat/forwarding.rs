@@ -7,7 +7,6 @@
 mod api;
 mod responder;
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -18,6 +17,7 @@ use futures_util::{FutureExt, StreamExt};
 use jetwake::cluster::api::{Part, refusal};
 use jetwake::command::{Answer, Role};
 use jetwake::event::Request;
+use jetwake::sorted::SortedMap;
 use jetwake::subject::collide;
 use jetwake::wire::{ApiError, ResponseType};
 use slab::Slab;
@@ -88,7 +88,7 @@ impl ForwardingLink {
             client,
             clients: Arc::clone(&clients),
             inbound: shared.inbound.clone(),
-            listeners: BTreeMap::new(),
+            listeners: SortedMap::new(),
         };
         tasks.spawn(worker.run(work));
         Ok(Self { clients })
@@ -415,7 +415,7 @@ struct Worker {
     clients: Arc<Clients>,
     inbound: mpsc::Sender<Inbound>,
     /// The subscription tasks of each stream that this node leads. Dropping them unsubscribes.
-    listeners: BTreeMap<usize, JoinSet<()>>,
+    listeners: SortedMap<usize, JoinSet<()>>,
 }
 
 impl Worker {
