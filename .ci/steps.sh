@@ -4,8 +4,6 @@ cd "$(dirname "$0")/.."
 exec < /dev/null
 mkdir -p target
 export CARGO_TERM_COLOR=never
-# Every crate is built once, so incremental state would only cost time.
-export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 
 # Runs functions one after the other, and prints the time of each.
 steps() {
@@ -16,6 +14,12 @@ steps() {
         "$name"
         echo "== $name: $((SECONDS - start)) s"
     done
+}
+
+# Packs the published crates into target/packaged/package.
+package() {
+    cargo package --quiet --locked --no-verify --target-dir target/packaged \
+        --workspace --exclude jetwake-benches --exclude jetwake-tests
 }
 
 # Exits unless each argument is in the array STEPS.

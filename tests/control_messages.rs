@@ -13,7 +13,7 @@ use jetwake::wire::control::{
 };
 
 fn corpus(name: &str) -> Bytes {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(name);
     std::fs::read(path).expect(name).into()
 }
 

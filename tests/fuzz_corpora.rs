@@ -16,7 +16,7 @@ pub mod checks;
 
 #[test]
 fn every_committed_input_passes_its_check() {
-    let fuzz = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz");
+    let fuzz = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz");
     for (target, check) in checks::CHECKS {
         let inputs = names(&fuzz.join("corpus").join(target));
         assert!(!inputs.is_empty(), "fuzz/corpus/{target} is empty");
@@ -48,7 +48,7 @@ fn the_trace_that_the_fuzzer_begins_with_is_of_this_version() {
     ] {
         write_record(&record, &mut trace);
     }
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus/trace/file");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus/trace/file");
     if std::env::var_os("UPDATE_CORPORA").is_some() {
         fs::write(&file, &trace).expect("the corpus can be written");
     }
@@ -67,7 +67,7 @@ fn the_fuzzer_seals_envelopes_as_nodes_do() {
 
 #[test]
 fn every_check_has_a_target_of_its_name() {
-    let fuzz = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz");
+    let fuzz = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz");
     let targets = names(&fuzz.join("fuzz_targets"));
     let corpora = names(&fuzz.join("corpus"));
     for (target, _) in checks::CHECKS {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// A function is a decoder if its name starts with one of these words,
 const VERBS: [&str; 2] = ["decode", "parse"];
 /// or if it calls one of these.

@@ -110,7 +110,7 @@ const OWNERS: [(&str, &str, &str); 2] = [
 
 /// The path below `src/` and the text of each Rust file in a directory.
 fn sources(directory: &Path) -> Vec<(PathBuf, String)> {
-    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("../src");
     let mut found = Vec::new();
     for entry in fs::read_dir(src.join(directory)).expect("the directory is readable") {
         let file = directory.join(entry.expect("the entry is readable").file_name());
@@ -231,7 +231,7 @@ fn parts_do_not_name_their_owner() {
 
 #[test]
 fn nothing_reaches_the_api_through_its_former_paths() {
-    let cluster = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/cluster");
+    let cluster = Path::new(env!("CARGO_MANIFEST_DIR")).join("../src/cluster");
     for (file, source) in sources(Path::new("")) {
         let is_inside = file.parent() == Some(Path::new("cluster"));
         let siblings = segments_after(&source, "super::").filter(|it| is_inside && !it.is_empty());

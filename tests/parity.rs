@@ -6,8 +6,10 @@ mod defects;
 #[path = "parity/other_tests.rs"]
 mod other_tests;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 const STATUSES: [&str; 3] = ["works", "partly", "not yet"];
 /// The values of the column that says whether the program reaches a feature.
@@ -233,12 +235,12 @@ const TESTS: [(u16, &str, &str); 49] = [
 
 #[test]
 fn the_page_is_complete_and_true() {
-    let faults = faults(&page(), &Sources::read());
+    let faults = faults(&page(), &SOURCES);
     assert!(faults.is_empty(), "docs/parity.md:\n{}", faults.join("\n"));
 }
 
 fn page() -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/parity.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/parity.md");
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
@@ -378,8 +380,15 @@ fn names(cell: &str) -> impl Iterator<Item = &str> {
     cell.split(", ").filter(|name| *name != "-")
 }
 
-/// The project's Rust files: path from the root, and text.
-struct Sources(Vec<(PathBuf, String)>);
+/// The project's Rust files.
+struct Sources {
+    /// The path from the root, and the text.
+    files: Vec<(PathBuf, String)>,
+    /// The files that have a running test of each name.
+    tests: BTreeMap<String, Vec<PathBuf>>,
+}
+
+static SOURCES: LazyLock<Sources> = LazyLock::new(Sources::read);
 
 impl Sources {
     fn read() -> Self {
@@ -387,11 +396,17 @@ impl Sources {
         for folder in ["src", "tests", "driver", "tools"] {
             Self::read_folder(Path::new(folder), &mut files);
         }
-        Self(files)
+        let mut tests = BTreeMap::<_, Vec<_>>::new();
+        for (file, text) in &files {
+            for name in running_tests(text) {
+                tests.entry(name.to_owned()).or_default().push(file.clone());
+            }
+        }
+        Self { files, tests }
     }
 
     fn read_folder(folder: &Path, files: &mut Vec<(PathBuf, String)>) {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
         let entries = fs::read_dir(root.join(folder))
             .unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
         for entry in entries {
@@ -415,14 +430,14 @@ impl Sources {
         let mut segments = path.split("::").peekable();
         while let Some(segment) = segments.next_if(|segment| {
             let inner = module.join(segment);
-            self.0
+            self.files
                 .iter()
                 .any(|(file, _)| file.starts_with(&inner) || *file == inner.with_extension("rs"))
         }) {
             module.push(segment);
         }
         let segments: Vec<_> = segments.collect();
-        self.0
+        self.files
             .iter()
             .filter(|(file, _)| *file == module.with_extension("rs") || file.starts_with(&module))
             .any(|(_, text)| match segments[..] {
@@ -434,24 +449,34 @@ impl Sources {
 
     /// Whether a test function of this name stands in one of the folders, and runs.
     fn test(&self, name: &str, folders: &[&str]) -> bool {
-        let files = self.0.iter().filter(|(file, _)| folders.iter().any(|at| file.starts_with(at)));
-        files.into_iter().any(|(_, text)| {
-            let lines: Vec<_> = text.lines().map(str::trim).collect();
-            let mut places = (0..lines.len()).filter(|at| declares(lines[*at], name));
-            places.any(|at| {
-                let above = lines[..at].iter().rev();
-                let attributes: Vec<_> = above
-                    .take_while(|line| line.starts_with("#[") || line.starts_with("//"))
-                    .collect();
-                attributes.iter().any(|line| line.starts_with("#[") && line.contains("test"))
-                    && !attributes.iter().any(|line| line.starts_with("#[ignore"))
-            })
-        })
+        let mut files = self.tests.get(name).into_iter().flatten();
+        files.any(|file| folders.iter().any(|folder| file.starts_with(folder)))
     }
 }
 
-/// Whether a line begins the declaration of this name, at whatever visibility.
+/// The names of the test functions in a file that run.
+fn running_tests(text: &str) -> Vec<&str> {
+    let (mut names, mut is_test, mut is_ignored) = (Vec::new(), false, false);
+    for line in text.lines().map(str::trim_ascii_start) {
+        if line.starts_with("#[") {
+            is_test |= line.contains("test");
+            is_ignored |= line.starts_with("#[ignore");
+        } else if !line.starts_with("//") {
+            if is_test && !is_ignored {
+                names.extend(declared_name(line));
+            }
+            (is_test, is_ignored) = (false, false);
+        }
+    }
+    names
+}
+
 fn declares(line: &str, name: &str) -> bool {
+    declared_name(line) == Some(name)
+}
+
+/// The name whose declaration a line begins, at whatever visibility.
+fn declared_name(line: &str) -> Option<&str> {
     const KEYWORDS: [&str; 9] = [
         "fn ",
         "const fn ",
@@ -468,11 +493,8 @@ fn declares(line: &str, name: &str) -> bool {
         Some(scope) => scope.split_once(") ").map_or(code, |(_, declared)| declared),
         None => code.strip_prefix("pub ").unwrap_or(code),
     };
-    let mut declared = KEYWORDS.iter().filter_map(|keyword| code.strip_prefix(keyword));
-    declared.any(|declared| {
-        let after = declared.strip_prefix(name);
-        after.is_some_and(|after| !after.starts_with(|c: char| c.is_alphanumeric() || c == '_'))
-    })
+    let declared = KEYWORDS.iter().find_map(|keyword| code.strip_prefix(keyword))?;
+    declared.split(|c: char| !c.is_alphanumeric() && c != '_').next()
 }
 
 /// Whether an item stands in a block of its owner: a function of an `impl`, a variant of an
@@ -522,7 +544,7 @@ mod spoilt {
         let own_page = super::page();
         let (_, others) = own_page.split_once(other_tests::HEADING).expect("the heading is there");
         page += &format!("{}{others}", other_tests::HEADING);
-        faults(&page, &Sources::read())
+        faults(&page, &SOURCES)
     }
 
     #[track_caller]
@@ -612,7 +634,7 @@ mod spoilt {
         let absent = format!("| 730 | `{upstream}` | `no_such_test` | same | - |");
         assert_fault(730, &absent, "row 730: test no_such_test is not in tests/");
         let on_files = "a_closed_group_keeps_its_data_under_its_name";
-        assert!(Sources::read().test(on_files, &["driver"]));
+        assert!(SOURCES.test(on_files, &["driver"]));
         let misplaced = format!("| 730 | `{upstream}` | `{on_files}` | same | - |");
         assert_fault(730, &misplaced, &format!("test {on_files} is not in tests/"));
     }

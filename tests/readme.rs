@@ -1,4 +1,4 @@
-//! Checks the README and the manual: their loop, their commands, their links and the tests that they name.
+//! Checks the README and the manual: their loop, their links and the tests that they name.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ fn has_anchor(page: &Path, anchor: &str) -> bool {
 
 #[test]
 fn every_link_leads_somewhere_and_the_book_has_every_page() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).canonicalize().unwrap();
+    let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).canonicalize().unwrap();
     let (book, mut faults) = (root.join("docs"), Vec::new());
     let mut unlisted = files(&book, "md");
     let others = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md"].map(|name| root.join(name));
@@ -60,7 +60,7 @@ fn every_link_leads_somewhere_and_the_book_has_every_page() {
 
 #[test]
 fn the_tests_behind_the_guarantees_exist() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
     let sources = ["tests", "driver"].iter().flat_map(|dir| files(&root.join(dir), "rs"));
     let sources: String = sources.map(|path| fs::read_to_string(path).unwrap()).collect();
     let rows = prose(&root.join("docs/guarantees.md"));
@@ -95,25 +95,4 @@ fn the_readme_shows_the_loop_that_is_tested() {
     assert!(shown.len() > 20, "the README shows the loop: {shown:?}");
     let is_part = documented.windows(shown.len()).any(|part| part == shown);
     assert!(is_part, "the README shows {shown:#?}, which the documentation does not have");
-}
-
-#[test]
-fn the_commands_of_the_embedding_guide_succeed() {
-    let blocks = include_str!("../docs/embedding.md").split("```sh\n").skip(1);
-    let lines: Vec<_> =
-        blocks.flat_map(|it| it.lines().take_while(|line| *line != "```")).collect();
-    assert!(lines.len() >= 4, "{lines:?}");
-    for line in lines {
-        let mut command = std::process::Command::new(env!("CARGO"));
-        command.args(line.strip_prefix("cargo ").expect("a cargo command").split(' '));
-        // Build scripts would run again for the variables that cargo has set for this test.
-        let is_own =
-            |name: &String| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
-        std::env::vars()
-            .map(|(name, _)| name)
-            .filter(is_own)
-            .for_each(|it| _ = command.env_remove(it));
-        let output = command.output().expect("cargo starts");
-        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
-    }
 }

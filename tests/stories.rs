@@ -12,7 +12,7 @@ use jetwake_sim::script::retell;
 const AROUND: usize = 4;
 
 fn stories() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stories");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("stories");
     let entries = fs::read_dir(&folder).expect("the stories lie beside their test");
     let mut stories: Vec<_> =
         entries.map(|entry| entry.expect("a readable folder").path()).collect();

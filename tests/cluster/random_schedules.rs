@@ -43,7 +43,7 @@ fn play_from(
         if !outcome.violations.is_empty() {
             panic!(
                 "{}\nreplay: JETWAKE_SEED={seed} JETWAKE_SECONDS={seconds} \
-                 cargo test -p jetwake --test cluster {test}",
+                 cargo test -p jetwake-tests --test cluster {test}",
                 outcome.story
             );
         }

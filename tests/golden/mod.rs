@@ -18,7 +18,7 @@ pub(crate) struct Vector {
 
 /// The cases of a file, in order.
 pub(crate) fn vectors(file: &str) -> Vec<Vector> {
-    let path = format!("{}/tests/golden/{file}.jsonl", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/golden/{file}.jsonl", env!("CARGO_MANIFEST_DIR"));
     let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
     let vectors: Vec<_> = text.lines().map(vector).collect();
     assert!(!vectors.is_empty(), "{path} has no vectors");
@@ -108,7 +108,7 @@ pub(crate) struct Recorded {
 
 /// The recorded exchange, in order.
 pub(crate) fn trace() -> Vec<Recorded> {
-    let path = format!("{}/tests/golden/trace.jsonl", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/golden/trace.jsonl", env!("CARGO_MANIFEST_DIR"));
     let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
     let recorded = |line: &str| {
         let value: Value = serde_json::from_str(line).expect("a line is JSON");

@@ -21,7 +21,11 @@ fn check(lists: &str, sources: &Sources) -> Vec<String> {
         }
         let number = format!("{place:02}");
         if tests == "here" {
-            if !sources.0.iter().any(|(_, text)| text.contains(&format!("\nfn defect_{number}_"))) {
+            if !sources
+                .files
+                .iter()
+                .any(|(_, text)| text.contains(&format!("\nfn defect_{number}_")))
+            {
                 faults.push(format!("{number} has no test"));
             }
             continue;
@@ -42,7 +46,7 @@ fn check(lists: &str, sources: &Sources) -> Vec<String> {
 }
 
 fn lists(sources: &Sources) -> String {
-    let text = |list: &&str| sources.0.iter().find(|(file, _)| file.ends_with(list));
+    let text = |list: &&str| sources.files.iter().find(|(file, _)| file.ends_with(list));
     LISTS.iter().filter_map(text).map(|(_, text)| text.as_str()).collect()
 }
 

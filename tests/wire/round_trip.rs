@@ -335,7 +335,7 @@ fn values_of_every_format() {
         // The last name printed is the failing one.
         println!("{name}");
         let target = if *name == "interface" { "node_events" } else { name };
-        let corpus = format!("{}/fuzz/corpus/{target}", env!("CARGO_MANIFEST_DIR"));
+        let corpus = format!("{}/../fuzz/corpus/{target}", env!("CARGO_MANIFEST_DIR"));
         for file in std::fs::read_dir(corpus).into_iter().flatten() {
             // An error only says that the input is too short.
             let _ = check(&std::fs::read(file.unwrap().path()).unwrap());

@@ -4,6 +4,7 @@ mod client;
 mod conformance;
 mod decode;
 mod demo;
+mod embedding_guide;
 mod program;
 mod replay;
 mod sim;
