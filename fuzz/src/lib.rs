@@ -1,8 +1,10 @@
 //! What the fuzz targets check.
 //!
 //! [`checks`] covers the core with raw bytes, and [`structured`] with generated values. [`documents`]
-//! mutates JSON. The other modules cover the drivers and tools, with the feature `driver`.
+//! mutates JSON. The other modules cover the drivers and tools, with the feature `driver`. The
+//! checks that run their nodes in the simulator need the feature `simulator`.
 //! `decoders.txt` names each decoder's target.
+#![deny(missing_docs)]
 
 pub mod checks;
 #[cfg(feature = "driver")]

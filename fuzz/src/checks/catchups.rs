@@ -4,16 +4,19 @@
 //!
 //! Each input runs against `jetwake::catchup`, and then against a node, which adds Raft and the stream.
 
+#[cfg(feature = "simulator")]
 mod cluster;
 mod network;
+#[cfg(feature = "simulator")]
+mod node;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use jetwake::catchup::{self, Snapshot, Status};
-use jetwake::command::Command;
+use jetwake::command::{Command, Destination};
 use jetwake::config::{Config, GroupKind};
-use jetwake::event::{Event, Opened, Request, StoreMark};
+use jetwake::event::{Event, Opened, StoreMark};
 use jetwake::ids::{ByteCount, Index, PeerId, Sequence, Term};
 use jetwake::memory::Store;
 use jetwake::stream::sync_subject;
@@ -23,12 +26,13 @@ use jetwake::wire::{
     CatchupState, DeleteBlocksBuilder, DeleteRange, Op, StreamConfig, StreamMessageView,
     StreamState, SyncRequest,
 };
-use jetwake_sim::lone::{Append, Lone, LoneDisk, Message, Sent, config};
 
+#[cfg(feature = "simulator")]
 pub use self::cluster::catchup_cluster;
 pub use self::network::catchup_network;
 use super::draws::Draws;
 use super::formats::limits;
+use super::one_group::config;
 
 const MEMBERS: [&str; 3] = ["n1", "n2", "n3"];
 /// How many steps of an input are taken; a longer one costs time and shows nothing new.
@@ -82,6 +86,15 @@ fn play(input: &[u8], mut take: impl FnMut(u8, &mut Draws<'_>)) {
 }
 
 // ---- the replica under test
+
+/// A message that the replica sent, other than Raft's.
+#[derive(Clone)]
+struct Sent {
+    to: Destination,
+    subject: Subject,
+    reply: Option<Subject>,
+    payload: Bytes,
+}
 
 trait Replica {
     fn config(&self) -> &Config;
@@ -173,7 +186,7 @@ impl<S: Side> Alone<S> {
         while let Some(command) = self.side.poll() {
             let event = match command {
                 Command::Send { to, subject, reply, payload } => {
-                    self.sent.push(Sent { to, subject, reply, message: Message::Other(payload) });
+                    self.sent.push(Sent { to, subject, reply, payload });
                     continue;
                 }
                 Command::Read { id, first, last, messages, bytes, .. } => {
@@ -305,81 +318,14 @@ impl Serving for Alone<catchup::Leader> {
     }
 }
 
-impl Replica for Lone {
-    fn config(&self) -> &Config {
-        self.config()
-    }
-    fn receive(&mut self, from: Option<PeerId>, at: Subject, reply: Option<Subject>, data: Bytes) {
-        self.receive(from, at, reply, data);
-    }
-    fn wait(&mut self, duration: Duration) {
-        self.wait(duration);
-    }
-    fn sent(&mut self) -> Vec<Sent> {
-        self.sent()
-    }
-    fn messages(&self) -> &BTreeMap<Sequence, Bytes> {
-        self.disk.store().messages()
-    }
-    fn mark(&self) -> Option<StoreMark> {
-        self.disk.store().mark()
-    }
-    fn describe(&mut self) -> String {
-        format!("{:?}, {:?}", self.status(), self.reports())
-    }
-}
-
-impl Receiving for Lone {
-    fn follow(settings: Config) -> Self {
-        let mut node = Self::start(settings, LoneDisk::default());
-        let leader = Append::by("n2", 1).after(1, COVERED).commit(COVERED);
-        node.hear(&leader);
-        node.feed(&leader.snapshot(snapshot().state.to_bytes(), &MEMBERS));
-        node
-    }
-    fn heartbeat(&mut self) {
-        let term = self.status().term.max(Term::new(1)).get();
-        self.hear(&Append::by("n2", term).after(1, COVERED).commit(COVERED));
-    }
-    fn restart(&mut self) {
-        self.restart();
-    }
-}
-
-impl Serving for Lone {
-    fn lead(settings: Config) -> Self {
-        let mut node = Self::start(settings, LoneDisk::default());
-        node.elect(&["n2"]);
-        node
-    }
-    fn publish(&mut self, payload: &[u8]) {
-        let payload = Bytes::copy_from_slice(payload);
-        self.request(Request::Publish { subject: "s.1".into(), header: Bytes::new(), payload });
-    }
-    fn delete(&mut self, sequence: Sequence) {
-        self.request(Request::Delete { sequence, no_erase: false });
-    }
-    fn commit(&mut self) {
-        for _ in 0..4 {
-            let status = self.status();
-            if status.role != Some(jetwake::command::Role::Leader) {
-                break;
-            }
-            self.acknowledge("n2", status.term.get(), status.last.index.get());
-        }
-    }
-    fn in_flight(&self) -> u64 {
-        self.node().catchup_bytes()
-    }
-}
-
 // ---- the follower
 
 /// A follower that has to catch up with a snapshot, and a peer that serves it: each step is a message
 /// or some time.
 pub fn catchup_follower(input: &[u8]) {
     Follower::<Alone<catchup::Follower>>::run(input);
-    Follower::<Lone>::run(input);
+    #[cfg(feature = "simulator")]
+    Follower::<jetwake_sim::lone::Lone>::run(input);
 }
 
 struct Follower<R> {
@@ -406,9 +352,9 @@ impl<R: Receiving> Follower<R> {
 
     /// Looks at what it sent, and at its store.
     fn look(&mut self) {
-        for Sent { to, subject, reply, message } in self.node.sent() {
-            match (Kind::borrowed(&subject), message) {
-                (Some(Kind::Sync(_)), Message::Other(payload)) => {
+        for Sent { to, subject, reply, payload } in self.node.sent() {
+            match (Kind::borrowed(&subject), payload) {
+                (Some(Kind::Sync(_)), payload) => {
                     let limits = self.node.config().limits.clone();
                     let asked = SyncRequest::decode(&payload, &limits).expect("a request");
                     // A complete store is compared in pieces.
@@ -417,14 +363,12 @@ impl<R: Receiving> Follower<R> {
                         asked.first <= asked.last && (asked.last.get() == LAST || is_piece),
                         "{asked:?}"
                     );
-                    let jetwake::command::Destination::Peers(peers) = &to else {
-                        panic!("it asks {to:?}")
-                    };
+                    let Destination::Peers(peers) = &to else { panic!("it asks {to:?}") };
                     self.inbox = reply.map(|inbox| (inbox, peers[0]));
                     self.asked = Some(asked);
                 }
                 // One that says why gives the catchup up.
-                (Some(Kind::SyncAck { .. }), Message::Other(why)) if why.is_empty() => {
+                (Some(Kind::SyncAck { .. }), why) if why.is_empty() => {
                     let waits = self.replies.get_mut(subject.as_bytes());
                     let waits = waits.expect("it acknowledges what asked for it");
                     *waits = waits.checked_sub(1).expect("it acknowledges once");
@@ -530,7 +474,8 @@ impl<R: Receiving> Follower<R> {
 /// A leader with a stream, and peers that ask for catchups of it, acknowledge and abort as they like.
 pub fn catchup_leader(input: &[u8]) {
     Leader::<Alone<catchup::Leader>>::run(input);
-    Leader::<Lone>::run(input);
+    #[cfg(feature = "simulator")]
+    Leader::<jetwake_sim::lone::Lone>::run(input);
 }
 
 struct Leader<R> {
@@ -579,9 +524,8 @@ impl<R: Serving> Leader<R> {
     }
 
     fn look(&mut self) {
-        for Sent { subject, reply, message, .. } in self.node.sent() {
+        for Sent { subject, reply, payload, .. } in self.node.sent() {
             let Some(asked) = self.asked.get_mut(subject.as_bytes()) else { continue };
-            let Message::Other(payload) = message else { continue };
             assert!(!asked.ended, "something comes behind the end");
             self.replies.extend(reply);
             if payload.is_empty() || CatchupState::is_one(&payload) {

@@ -50,7 +50,7 @@ impl Disk {
     /// Starts a node, and has it complete these requests.
     fn run(&mut self, requests: Vec<Request>) {
         let kind = GroupKind::Stream(StreamConfig::new("S", ["s.*".into()]));
-        let (config, mut setup) = (jetwake_sim::lone::config(&["n1"], kind), Setup::default());
+        let (config, mut setup) = (super::one_group::config(&["n1"], kind), Setup::default());
         setup.resident_messages = Some(16);
         setup.generations = Some(self.data.generations());
         self.data.start(&config);

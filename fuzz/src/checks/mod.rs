@@ -11,9 +11,12 @@ mod draws;
 pub mod formation;
 pub mod formats;
 pub mod indexes;
+#[cfg(feature = "simulator")]
 pub mod lives;
 pub mod machines;
 mod memory;
+mod one_group;
+#[cfg(feature = "simulator")]
 pub mod publishes;
 pub mod subjects;
 pub mod traces;
@@ -30,6 +33,7 @@ pub const CHECKS: &[(&str, Check)] = &[
     ("assignment_report", formats::assignment_report),
     ("backup", backups::backup),
     ("batch_message", formats::batch_message),
+    #[cfg(feature = "simulator")]
     ("catchup_cluster", catchups::catchup_cluster),
     ("catchup_follower", catchups::catchup_follower),
     ("catchup_leader", catchups::catchup_leader),
@@ -52,9 +56,11 @@ pub const CHECKS: &[(&str, Check)] = &[
     ("meta_snapshot", formats::meta_snapshot),
     ("peer_messages", cluster::peer_messages),
     ("peer_state", formats::peer_state),
+    #[cfg(feature = "simulator")]
     ("publish", publishes::publish),
     ("publish_ack", formats::publish_ack),
     ("purge", formats::purge),
+    #[cfg(feature = "simulator")]
     ("raft_group", lives::raft_group),
     ("raft_snapshot", formats::raft_snapshot),
     ("record_request", formats::record_request),

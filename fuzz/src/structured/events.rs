@@ -7,7 +7,10 @@ use jetwake::config::MetaConfig;
 use jetwake::memory::MemoryDisk;
 use jetwake::time::Duration;
 use jetwake::wire::{ConsumerConfig, StreamConfig};
-use jetwake::{Command, Event, GroupId, GroupKind, Node, RequestId, Setup, Time};
+use jetwake::{
+    Command, Config, Event, GroupConfig, GroupId, GroupKind, GroupName, Node, RequestId, Setup,
+    Time,
+};
 
 /// Events and commands survive postcard, the format of traces.
 pub(super) fn interface(u: &mut Unstructured<'_>) -> Result<()> {
@@ -28,7 +31,11 @@ pub(super) fn node_events(u: &mut Unstructured<'_>) -> Result<()> {
         _ => GroupKind::Meta(MetaConfig { cluster: "C".into(), ..MetaConfig::default() }),
     };
     let members = &["n1", "n2", "n3"][..*u.choose(&[1, 1, 3])?];
-    let config = jetwake_sim::lone::config(members, kind);
+    let members = members.iter().map(|&name| name.into()).collect();
+    let group = GroupConfig { name: GroupName::new("LONE").expect("one token"), members, kind };
+    let (name, domain, groups) = ("n1".into(), String::new(), vec![group]);
+    let (limits, timers) = Default::default();
+    let config = Config { name, domain, seed: 1, limits, timers, groups };
     let (mut disk, mut now, mut pending) = (MemoryDisk::new(), Time::ZERO, BTreeSet::new());
     let mut setup = Setup::default();
     setup.generations = (shape >= 8).then(|| disk.generations());

@@ -2,7 +2,7 @@
 
 use jetwake::event::{Damage, Failure};
 use jetwake::ids::GroupId;
-use jetwake_sim::Dice;
+use jetwake::random::Random;
 
 use super::*;
 
@@ -11,22 +11,31 @@ const PATIENCE: Duration = Duration::from_secs(200);
 
 /// The messages on their way, by their arrival and number, each with whether the leader gets it.
 struct Network {
-    dice: Dice,
-    lost: u32,
-    duplicated: u32,
+    random: Random,
+    /// The chances that a message is lost, and that it is duplicated, in parts per million.
+    lost: u64,
+    duplicated: u64,
     jitter: Duration,
     flying: BTreeMap<(Time, u64), (bool, Sent)>,
     count: u64,
 }
 
 impl Network {
+    /// The committed inputs depend on these draws.
+    fn below(&mut self, bound: u64) -> u64 {
+        ((u128::from(self.random.bits()) * u128::from(bound)) >> 64) as u64
+    }
+
+    fn draws(&mut self, chance: u64) -> bool {
+        chance > 0 && self.below(1_000_000) < chance
+    }
+
     fn send(&mut self, now: Time, to_leader: bool, all: Vec<Sent>) {
         for sent in all {
-            let copies = u8::from(!self.dice.chance(self.lost))
-                + u8::from(self.dice.chance(self.duplicated));
+            let copies = u8::from(!self.draws(self.lost)) + u8::from(self.draws(self.duplicated));
             for _ in 0..copies {
                 self.count += 1;
-                let arrival = now + self.dice.duration(&(Duration::ZERO..self.jitter));
+                let arrival = now + Duration::from_nanos(self.below(self.jitter.as_nanos() as u64));
                 self.flying.insert((arrival, self.count), (to_leader, sent.clone()));
             }
         }
@@ -48,9 +57,9 @@ pub fn catchup_network(input: &[u8]) {
     let mut leader =
         Alone::new(catchup::Leader::new(config, empty).expect("valid limits"), settings.clone());
     let mut network = Network {
-        dice: Dice::new(seed.into()),
-        lost: 400 * u32::from(lost),
-        duplicated: 2000 * u32::from(duplicated),
+        random: Random::new(seed.into()),
+        lost: 400 * u64::from(lost),
+        duplicated: 2000 * u64::from(duplicated),
         jitter: Duration::from_micros(1 + u64::from(jitter).pow(2)),
         flying: BTreeMap::new(),
         count: 0,
@@ -157,10 +166,8 @@ fn fail_store(leader: &mut Alone<catchup::Leader>, store: Store, snapshot: &Snap
 }
 
 fn deliver(all: Vec<Sent>, to: &mut impl Replica) {
-    for Sent { subject, reply, message, .. } in all {
-        if let Message::Other(payload) = message {
-            to.receive(None, subject, reply, payload);
-        }
+    for Sent { subject, reply, payload, .. } in all {
+        to.receive(None, subject, reply, payload);
     }
 }
 
