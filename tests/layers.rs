@@ -264,3 +264,15 @@ fn the_coordinator_and_the_shard_do_not_name_each_others_state() {
         assert_eq!(foreign.iter().find(|name| source.contains(*name)), None, "{}", file.display());
     }
 }
+
+/// Cargo finds no test of this package by itself.
+#[test]
+fn the_manifest_lists_every_test_target() {
+    let (tests, manifest) = (Path::new(env!("CARGO_MANIFEST_DIR")), include_str!("Cargo.toml"));
+    for entry in fs::read_dir(tests).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        let path = if name.ends_with(".rs") { name } else { format!("{name}/main.rs") };
+        let is_listed = manifest.contains(&format!("path = \"{path}\""));
+        assert!(is_listed || !tests.join(&path).is_file(), "tests/Cargo.toml lacks {path}");
+    }
+}

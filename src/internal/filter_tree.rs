@@ -1,9 +1,8 @@
 //! A map from subject filters to values, searched by the subjects that they match.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-
-use crate::sorted::SortedMap;
 
 /// Tokens that get a level of their own. The rest of a longer filter is compared as a whole, which
 /// limits the depth of recursion.
@@ -26,7 +25,7 @@ pub struct FilterTree<T> {
 enum Children<T> {
     One(Box<(Box<[u8]>, FilterTree<T>)>),
     /// None, or at least two.
-    Map(SortedMap<Box<[u8]>, FilterTree<T>>),
+    Map(BTreeMap<Box<[u8]>, FilterTree<T>>),
 }
 
 impl<T> Children<T> {
@@ -45,8 +44,8 @@ impl<T> Children<T> {
     }
 
     fn get_or_insert(&mut self, token: &[u8]) -> &mut FilterTree<T> {
-        *self = match core::mem::replace(self, Self::Map(SortedMap::new())) {
-            Self::One(one) if *one.0 != *token => Self::Map(SortedMap::from([*one])),
+        *self = match core::mem::replace(self, Self::Map(BTreeMap::new())) {
+            Self::One(one) if *one.0 != *token => Self::Map(BTreeMap::from([*one])),
             none if none.is_empty() => Self::One(Box::new((token.into(), FilterTree::default()))),
             same => same,
         };
@@ -58,7 +57,7 @@ impl<T> Children<T> {
 
     /// Removes a child that exists.
     fn remove(&mut self, token: &[u8]) {
-        let Self::Map(map) = self else { return *self = Self::Map(SortedMap::new()) };
+        let Self::Map(map) = self else { return *self = Self::Map(BTreeMap::new()) };
         map.remove(token);
         if map.len() == 1
             && let Some(last) = map.pop_first()
@@ -86,7 +85,7 @@ impl<T> Children<T> {
 
 impl<T> Default for FilterTree<T> {
     fn default() -> Self {
-        Self { value: None, children: Children::Map(SortedMap::new()), has_wildcard: false }
+        Self { value: None, children: Children::Map(BTreeMap::new()), has_wildcard: false }
     }
 }
 

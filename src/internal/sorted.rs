@@ -6,7 +6,8 @@
 //! `BTreeMap` and `BTreeSet`, and compile several times as fast.
 //!
 //! Use the standard collections in the documented API, and for a collection that can have millions
-//! of entries: see the costs in `chunks.rs`.
+//! of entries: see the costs in `chunks.rs`. They also search faster among many thousands of keys
+//! that lie on the heap, such as subjects.
 
 mod chunks;
 mod iterators;

@@ -1,12 +1,12 @@
 //! The operations of NATS clients. Upstream: `client.go`, whose error texts libraries compare.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use jetwake::Time;
-use jetwake::sorted::SortedMap;
 use jetwake::subject::is_valid_filter;
 use jetwake::wire::API_LEVEL;
 use serde_json::json;
@@ -53,7 +53,7 @@ pub struct Client {
     pub(crate) has_joined: bool,
     /// Whether the client has sent a message that a stream may have taken.
     pub(crate) has_published: bool,
-    pub(crate) subscriptions: SortedMap<Bytes, usize>,
+    pub(crate) subscriptions: BTreeMap<Bytes, usize>,
     pub(crate) responses: Responses,
     /// The memory of the subscriptions.
     pub(crate) held: usize,
@@ -172,7 +172,7 @@ impl Router {
             unanswered_pings: 0,
             has_joined: false,
             has_published: false,
-            subscriptions: SortedMap::new(),
+            subscriptions: BTreeMap::new(),
             responses: Responses::default(),
             held: 0,
         };
@@ -240,7 +240,7 @@ impl Router {
             client.responses = Responses::default();
         }
         for (sid, subscription) in
-            if has_changed { client.subscriptions.clone() } else { SortedMap::new() }
+            if has_changed { client.subscriptions.clone() } else { BTreeMap::new() }
         {
             let entry = self.table.subscriptions[subscription].entry;
             let Key { subject, queue, .. } = &self.table.entries[entry].key;

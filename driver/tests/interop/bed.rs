@@ -105,9 +105,13 @@ pub(crate) fn build(module: &str, module_file: &str, package: &str, name: &str) 
     let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let mut go = Command::new("go");
     go.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/interop").join(module));
+    go.arg("build");
     // Inlining, debug information, cgo and frequent collections cost more time than the tests gain.
-    go.args(["build", "-gcflags=all=-l -dwarf=false", "-ldflags=-w"]);
-    go.env("CGO_ENABLED", "0").env("GOGC", "400");
+    // A benchmark has no debug assertions, and gets the usual build.
+    if cfg!(debug_assertions) {
+        go.args(["-gcflags=all=-l -dwarf=false", "-ldflags=-w"]);
+        go.env("CGO_ENABLED", "0").env("GOGC", "400");
+    }
     go.args(["-modfile", module_file, "-o"]).arg(&program).arg(package).run().succeeds();
     program
 }

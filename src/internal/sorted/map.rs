@@ -12,8 +12,9 @@ use serde::ser::{Serialize, Serializer};
 use super::chunks::{Chunks, Position};
 use super::iterators::{IntoIter, IntoKeys, Iter, IterMut, Keys, Range, Values};
 
-/// A map in the order of its keys. Each method does what that of `BTreeMap` does, except that a
-/// range that ends before it starts is empty and causes no panic.
+/// A map in the order of its keys. Each method has the result of that of `BTreeMap`, except that a
+/// range that ends before it starts is empty and causes no panic. `last`, `min` and `max` of its
+/// iterators visit every entry.
 #[derive(Clone)]
 pub struct SortedMap<K, V>(pub(super) Chunks<(K, V)>);
 

@@ -19,7 +19,6 @@ use crate::ids::{GroupId, Sequence};
 use crate::internal::api_json::{read_optional, read_required};
 use crate::jetstream::link::{Link, bad_request, identity_header};
 use crate::jetstream::parts::Parts;
-use crate::sorted::sort_by;
 use crate::stream::index::StreamIndex;
 use crate::time::{Duration, Time};
 use crate::wire::{
@@ -109,7 +108,7 @@ fn page_length(index: &StreamIndex, filter: &[u8], room: usize) -> usize {
     if sizes.iter().max().is_none_or(|max| max.saturating_mul(MAX_SUBJECTS) <= room) {
         return MAX_SUBJECTS;
     }
-    sort_by(&mut sizes, |a, b| b.cmp(a));
+    sizes.sort_unstable_by(|a, b| b.cmp(a));
     let mut bytes = 0;
     let fitting = sizes.iter().position(|size| {
         bytes += size;
