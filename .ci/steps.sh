@@ -4,6 +4,9 @@ cd "$(dirname "$0")/.."
 exec < /dev/null
 mkdir -p target
 export CARGO_TERM_COLOR=never
+# Every crate is built once, so incremental state would only cost time. The crates outside the
+# workspace and the earlier releases would keep it.
+export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 
 # Runs functions one after the other, and prints the time of each.
 steps() {
