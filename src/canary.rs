@@ -137,4 +137,5 @@ canaries! {
     SuccessorIgnoresLease = 102, "A stream serves while its deleted predecessor may still have a lease";
     FoundsWithoutAllRoutes = 103, "A server founds a cluster although one of its routes is silent";
     RelayConfusesResponses = 104, "The relay takes a response for that of its oldest call";
+    EmptiedAfterRestore = 105, "A stream that goes on from a restored disk purges itself";
 }

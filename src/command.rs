@@ -39,7 +39,7 @@ pub use checkpoint::{CheckpointUpdate, SnapshotRefusal};
 pub use client::ClientCommand;
 pub use misuse::Misuse;
 pub use outcome::{Leadership, Outcome, Relayed, RequestError, Service, Success};
-pub use report::{Report, Role, SettingDifference};
+pub use report::{Conflict, HistoryEnd, Report, Role, SettingDifference};
 
 #[doc(hidden)]
 pub use self::{CheckpointUpdate as CheckpointNews, RepairRange as Mend};
@@ -330,6 +330,16 @@ pub enum Command {
     SetAsideUnassigned {
         /// The groups that stay, in ascending order.
         assigned: Vec<GroupName>,
+    },
+    /// Copy the last messages of a closed stream to a group that is set aside, and then remove them. The
+    /// store's mark then ends at `after`, with no `last_time`, and no saved index stays valid. That must
+    /// be complete before any later log write becomes durable. No event completes it. Only after
+    /// [`Event::CutStreams`](crate::event::Event::CutStreams).
+    CutStream {
+        /// The group.
+        name: GroupName,
+        /// The last sequence that stays.
+        after: Sequence,
     },
 }
 

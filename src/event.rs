@@ -435,6 +435,16 @@ pub enum Event {
         /// [`MemoryUse`](crate::status::MemoryUse) shows the parts.
         memory_budget: Option<ByteCount>,
     },
+    /// A peer's host has refused a connection, so that peer is not running.
+    ///
+    /// With [`Generations`](Self::Generations), a node that starts helps to elect no leader until it has
+    /// heard each member, for at most three heartbeat intervals. This ends the wait for one member.
+    ConnectionRefused(PeerId),
+    /// Allows [`Command::CutStream`](crate::command::Command::CutStream), with which a mirror follows an
+    /// origin that went back. Without it, such a mirror stops. It needs [`Generations`](Self::Generations).
+    ///
+    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
+    CutStreams,
 }
 
 /// The number of client sessions at which a new one evicts the least recently used.

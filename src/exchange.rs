@@ -68,6 +68,7 @@ pub(crate) enum ToShard {
     /// An operator's consent to a listing, which may have included the meta group.
     Rescue {
         ticket: u64,
+        choice: Choice,
         includes_meta: bool,
     },
     /// A peer's message about the recovery of one group.
@@ -337,4 +338,12 @@ pub(crate) enum RestoreStep {
     Finish,
     /// Removes the stream.
     Cancel,
+}
+
+/// The replicas from which an operator continues the groups of a [`Listing`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Choice {
+    /// The best survivors, and the histories that serve.
+    Listed,
+    ThisServer,
 }

@@ -184,6 +184,7 @@ pub mod command;
 pub mod config;
 pub mod consumer;
 mod coordinator;
+mod declared_restore;
 pub mod event;
 mod exchange;
 #[cfg(feature = "arbitrary")]
@@ -214,6 +215,7 @@ mod wake;
 pub mod wire;
 
 pub use bytes;
+pub use declared_restore::DeclaredRestore;
 
 #[doc(no_inline)]
 pub use crate::{

@@ -39,6 +39,7 @@ use bytes::Bytes;
 
 use crate::command::{Command, LogChange, PageOperation, StoreChange};
 use crate::config::Config;
+use crate::declared_restore::DeclaredRestore;
 use crate::event::{Damage, Event, Failure, Opened, RecoveryStatus, SnapshotFound, StoreMark};
 use crate::ids::{GroupId, GroupName, LoadId, StoreId, WriteId};
 use crate::sorted::SortedMap;
@@ -183,6 +184,12 @@ impl MemoryDisk {
             // No operator could read a copy in memory, so this disk keeps none.
             Command::ListCopies => Event::Copies(Vec::new()),
             Command::Reinstate(_) | Command::SetAsideIfWritten { .. } => return None,
+            Command::CutStream { name, after } => {
+                let store = &mut self.groups.get_mut(&name)?.store;
+                store.sync(usize::MAX);
+                store.for_each_copy(|store| store.cut(after));
+                return None;
+            }
             Command::SetAsideUnassigned { assigned } => {
                 let stays =
                     |name| assigned.contains(name) || self.open.values().any(|it| it == name);
@@ -244,6 +251,16 @@ impl MemoryDisk {
     /// The record for [`Event::Generations`].
     pub fn generations(&self) -> Bytes {
         self.generations.clone()
+    }
+
+    /// Marks the disk of a stopped node as restored from a snapshot.
+    pub fn declare_restore(&mut self, declaration: DeclaredRestore) {
+        for data in self.groups.values_mut() {
+            let stored = data.log.current().recovery.clone().unwrap_or_default();
+            data.log.write(LogChange::Standing(declaration.status(stored)));
+            data.log.sync(usize::MAX);
+        }
+        self.generations = declaration.generations(self.generations());
     }
 
     /// Whether a group is open under this id.

@@ -9,7 +9,7 @@ use crate::command::Command;
 use crate::config::Config;
 use crate::event::{Address, ClientEvent, Event, Request, StateMachineEvent, Task};
 use crate::exchange::{PeerMessage, ShardStatus, ToCoordinator, ToShard};
-use crate::groups::assigned::{erase, to_erase};
+use crate::groups::assigned::{erase, keep_if_forked, to_erase};
 use crate::groups::control::NO_GROUP;
 use crate::groups::handover::Handover;
 use crate::groups::machines::is_of_machine;
@@ -108,6 +108,9 @@ impl Shard {
         match message {
             ToShard::Assignments(batch) => {
                 let changes = View::reassign(groups, *batch);
+                for name in &changes.gone {
+                    keep_if_forked(groups, name);
+                }
                 jetstream.follow(groups);
                 for change in &changes.changes {
                     groups.follow_change(change);
@@ -141,8 +144,8 @@ impl Shard {
                 Tickets::list(groups, &mut listing);
                 groups.tell(ToCoordinator::Surveyed(listing));
             }
-            ToShard::Rescue { ticket, includes_meta } => {
-                _ = Tickets::confirm(groups, ticket, includes_meta)
+            ToShard::Rescue { ticket, choice, includes_meta } => {
+                _ = Tickets::confirm(groups, ticket, choice, includes_meta)
             }
             ToShard::Recovery(from, message) => recovery::receive(groups, from, *message),
             ToShard::Response(command) => match *command {

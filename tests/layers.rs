@@ -23,6 +23,7 @@ const LAYERS: &[&str] = &[
     "options",
     "event",
     "command",
+    "declared_restore",
     "memory",
     "machine",
     // State that the groups of a node share.
@@ -32,6 +33,7 @@ const LAYERS: &[&str] = &[
     "cluster_facts",
     "outdated",
     "work",
+    "trail",
     "budget",
     "resend",
     "open_batches",

@@ -146,6 +146,43 @@ pub enum Report {
     /// The state machine's data may belong to another group, as described, and must not be read. The
     /// member has halted.
     ForeignState(String),
+    /// This replica may have acknowledged writes that the serving replicas lack. It keeps its data, and
+    /// serves nothing. [`Request::Rescue`](crate::event::Request::Rescue) keeps the serving history, and
+    /// [`Request::RescueFrom`](crate::event::Request::RescueFrom) this one. [`Stuck`](Self::Stuck) follows.
+    Conflict(Conflict),
+    /// A consumer, mirror or source has gone back with the stream that it reads, as described.
+    WentBack(String),
+}
+
+/// The ends of two histories of one group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Conflict {
+    /// The history of the replica that waits.
+    pub own: HistoryEnd,
+    /// The history that serves.
+    pub serving: HistoryEnd,
+    /// The server that leads that one.
+    pub leader: PeerId,
+}
+
+/// The end of one history of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct HistoryEnd {
+    /// The last record.
+    pub index: Index,
+    /// The last sequence, if the group is a stream.
+    pub sequence: Option<Sequence>,
+}
+
+impl core::fmt::Display for HistoryEnd {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        match self.sequence {
+            Some(sequence) => write!(f, "sequence {sequence}"),
+            None => write!(f, "record {}", self.index),
+        }
+    }
 }
 
 /// A field in which one member's settings for a stream differ from the configuration in effect.

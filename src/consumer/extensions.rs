@@ -1,4 +1,4 @@
-//! The replicated state of order by key, of dead letters and of reserved deliveries.
+//! The replicated state of order by key, of dead letters, of reserved deliveries and of the trail.
 //!
 //! A deferred message is in `redelivered` with a count of zero, and a dead letter is there as an
 //! exhausted message. Retention, snapshots and backups therefore keep both without knowing them.
@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::steps::{self, Rules, StepError};
 use crate::ids::Sequence;
+use crate::internal::trail::{Landmark, Trail};
 use crate::sorted::{SortedMap, SortedSet};
 use crate::wire::{AckPolicy, ConsumerOp, ConsumerState, Fault, Pending, WireError};
 
@@ -22,6 +23,8 @@ const WITH_PARKED: u8 = 248;
 const WITH_RESERVED: u8 = 247;
 /// The same if the kept keys follow those.
 const WITH_KEYS: u8 = 246;
+/// The same if the trail follows those.
+const WITH_TRAIL: u8 = 245;
 /// The pending messages that one acknowledgement examines on average, to move the floor.
 const SCANNED_PER_ACK: u64 = 32;
 
@@ -66,6 +69,9 @@ pub(crate) struct Extensions {
     /// The keys of the pending messages that the stream has removed.
     #[serde(skip)]
     pub(crate) kept_keys: SortedMap<Sequence, u64>,
+    /// Some messages that the consumer has passed.
+    #[serde(skip)]
+    pub(crate) trail: Trail,
 }
 
 impl ConsumerState {
@@ -142,6 +148,9 @@ impl Extensions {
                 (self.letters, self.numbers, self.parked, self.reserved) = Default::default();
                 self.kept_keys.clear();
             }
+            ConsumerOp::Passed { stream: sequence, timestamp: time } => {
+                self.trail.pass(Landmark { sequence, time });
+            }
             ConsumerOp::Reserve { stream: sequence, timestamp } => {
                 self.reserved.insert(Reservation { sequence, timestamp });
             }
@@ -164,7 +173,17 @@ impl Extensions {
 
     /// Puts this state before the rest of a snapshot, in the oldest format that can hold it.
     pub(super) fn prepend_to(&self, rest: Bytes) -> Bytes {
-        let own = if !self.kept_keys.is_empty() {
+        let own = if self.trail != Trail::default() {
+            postcard::to_allocvec(&(
+                WITH_TRAIL,
+                self,
+                &self.parked,
+                self.dropped,
+                &self.reserved,
+                &self.kept_keys,
+                &self.trail,
+            ))
+        } else if !self.kept_keys.is_empty() {
             postcard::to_allocvec(&(
                 WITH_KEYS,
                 self,
@@ -193,8 +212,10 @@ impl Extensions {
 
     /// Splits a snapshot into this state and the rest.
     pub(super) fn split(data: &Bytes) -> Result<(Self, Bytes), WireError> {
-        let [format @ (IN_SNAPSHOT | WITH_PARKED | WITH_RESERVED | WITH_KEYS), own @ ..] =
-            &data[..]
+        let [
+            format @ (IN_SNAPSHOT | WITH_PARKED | WITH_RESERVED | WITH_KEYS | WITH_TRAIL),
+            own @ ..,
+        ] = &data[..]
         else {
             return Ok((Self::default(), data.clone()));
         };
@@ -207,11 +228,14 @@ impl Extensions {
             ((this.parked, this.dropped), rest) =
                 postcard::take_from_bytes(rest).map_err(malformed)?;
         }
-        if matches!(*format, WITH_RESERVED | WITH_KEYS) {
+        if matches!(*format, WITH_RESERVED | WITH_KEYS | WITH_TRAIL) {
             (this.reserved, rest) = postcard::take_from_bytes(rest).map_err(malformed)?;
         }
-        if *format == WITH_KEYS {
+        if matches!(*format, WITH_KEYS | WITH_TRAIL) {
             (this.kept_keys, rest) = postcard::take_from_bytes(rest).map_err(malformed)?;
+        }
+        if *format == WITH_TRAIL {
+            (this.trail, rest) = postcard::take_from_bytes(rest).map_err(malformed)?;
         }
         this.numbers = this.letters.iter().map(|(number, it)| (it.sequence, *number)).collect();
         Ok((this, data.slice_ref(rest)))

@@ -239,7 +239,7 @@ impl Consumer {
         let (acked, data) = split_snapshot(&data)?;
         let (state, base) = ConsumerState::decode(&data)?;
         steps::check(&state)?;
-        self.released.installed(acked, state.delivered.stream);
+        self.released.installed(acked, &state);
         extensions.installed(&state);
         self.activity.installed(&state, base);
         self.extensions = extensions;

@@ -12,7 +12,9 @@ use bytes::Bytes;
 use super::Consumer;
 use crate::ids::{Sequence, StoreId};
 use crate::sorted::SortedSet;
-use crate::wire::{AckPolicy, ConsumerOp, DeliverPolicy, Fault, RetentionPolicy, WireError};
+use crate::wire::{
+    AckPolicy, ConsumerOp, ConsumerState, DeliverPolicy, Fault, RetentionPolicy, WireError,
+};
 
 /// The first byte of a snapshot that lists acknowledged messages before the state.
 const WITH_ACKED: u8 = 251;
@@ -54,9 +56,11 @@ impl Released {
     }
 
     /// Records an installed snapshot, with the list that [`split_snapshot`] returned.
-    pub(super) fn installed(&mut self, acked: Vec<Sequence>, delivered: Sequence) {
+    pub(super) fn installed(&mut self, acked: Vec<Sequence>, state: &ConsumerState) {
+        // The snapshot may have replaced the step with which the consumer went back.
+        self.acked.retain(|sequence| !is_needed(state, *sequence));
         self.acked.extend(acked);
-        self.pass(Sequence::ZERO, delivered);
+        self.pass(Sequence::ZERO, state.delivered.stream);
     }
 
     /// Completes a snapshot: in a work queue, puts the distances between the acknowledged messages
@@ -97,6 +101,12 @@ pub fn split_snapshot(data: &Bytes) -> Result<(Vec<Sequence>, Bytes), WireError>
     Ok((acked.collect(), data.slice_ref(state)))
 }
 
+fn is_needed(state: &ConsumerState, sequence: Sequence) -> bool {
+    sequence > state.delivered.stream
+        || state.pending.contains_key(&sequence)
+        || state.redelivered.contains_key(&sequence)
+}
+
 impl Consumer {
     /// Sets the retention policy of the consumer's stream.
     pub(crate) fn set_retention(&mut self, retention: RetentionPolicy) {
@@ -109,9 +119,7 @@ impl Consumer {
     /// Whether the stream must keep a message that matches the consumer's filters. A message that
     /// has exhausted its deliveries is still needed. Upstream: `needAck`.
     pub(crate) fn needs(&self, sequence: Sequence) -> bool {
-        sequence > self.state.delivered.stream
-            || self.state.pending.contains_key(&sequence)
-            || self.state.redelivered.contains_key(&sequence)
+        is_needed(&self.state, sequence)
     }
 
     /// Whether a message is a dead letter, or may become one without another first delivery.
@@ -142,6 +150,11 @@ impl Consumer {
                 if self.config.deliver_policy == DeliverPolicy::LastPerSubject =>
             {
                 released.pass(next, stream);
+            }
+            ConsumerOp::Passed { stream, .. } if stream < self.extensions.trail.end() => {
+                // The later sequences belong to other messages now.
+                released.acked.retain(|sequence| *sequence <= stream);
+                released.removed.retain(|(_, sequence)| *sequence <= stream);
             }
             ConsumerOp::Skip { stream } => released.pass(next, stream.previous()),
             ConsumerOp::ResetSequence { stream, .. } => {

@@ -97,6 +97,8 @@ pub(super) fn apply(
         ConsumerOp::ParkLetter { .. } | ConsumerOp::DropLetter { .. } => {}
         // They change only the reservations and the kept keys.
         ConsumerOp::Reserve { .. } | ConsumerOp::Unreserve { .. } | ConsumerOp::KeepKey { .. } => {}
+        // It changes only the trail.
+        ConsumerOp::Passed { .. } => {}
         // Already rejected after decoding.
         ConsumerOp::Unknown { .. } => {}
     }

@@ -81,6 +81,8 @@ impl Feed {
             && raft.renumbers_to().is_none()
             && !raft.recovery().is_forked();
         facts.knows_assignments = knows;
+        facts.is_meta_forked = raft.recovery().is_forked();
+        facts.was_declared |= raft.recovery().is_declared();
         if raft.policy.takes_census {
             facts.first_update = Incarnation::of_index(applied).first_index().get();
             facts.meta_members = raft.membership().at(applied).iter().filter(|_| knows).collect();

@@ -8,12 +8,14 @@
 //! * A rollback stays in the stored record until every local replica has stored its response.
 
 mod gate;
+mod objections;
 
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::vec::Vec;
 
 use self::gate::Gate;
+use self::objections::Objections;
 use crate::command::{Command, Destination, Report};
 use crate::event::{Event, Opened};
 use crate::exchange::{PeerMessage, ShardStatus};
@@ -75,6 +77,9 @@ pub(crate) struct Generations {
     members: Vec<PeerId>,
     /// Whether the meta group's replica was forked at the last tick.
     is_meta_forked: bool,
+    /// See [`Record::ran_alone`]. It describes the run before this one.
+    ran_alone: bool,
+    objections: Objections,
     /// The messages that may pass now. The node empties this within the same event.
     released: VecDeque<PeerMessage>,
 }
@@ -107,11 +112,16 @@ impl Peer {
 impl Generations {
     /// Starts from the stored record. One that cannot be read counts as missing.
     pub(super) fn start(host: &mut MetaHost, stored: &[u8]) -> Self {
-        let Groups { config, now, me, out, pace, .. } = &mut host.groups;
-        let Record { own, peers, pending, cut_off, meta_forked_at, members } =
+        let Record { own, peers, pending, cut_off, meta_forked_at, members, ran_alone } =
             Record::decode(stored).unwrap_or_default();
+        let acquainted = peers.iter().filter(|(_, known)| !known.history.runs.is_empty());
+        let objections =
+            Objections::await_from(host, acquainted.take(MAX_PEERS).map(|(id, _)| *id));
+        let Groups { config, now, me, out, pace, .. } = &mut host.groups;
         pace.cluster.keeps_generations = true;
         pace.cluster.was_cut_off = cut_off;
+        pace.cluster.was_rolled_back =
+            own.runs.last().is_some_and(|run| run.origin == Origin::RolledBack);
         pace.cluster.meta_forked_at = meta_forked_at;
         pace.cluster.disk_since =
             (own.disk > 0 && own.rollbacks == 0).then_some(Time::from_nanos(own.disk));
@@ -123,7 +133,7 @@ impl Generations {
             announced: own.clone(),
             own,
             storing: None,
-            is_dirty: false,
+            is_dirty: !peers.is_empty() && !ran_alone,
             next_store: *now,
             counted: None,
             first_gate: Gate::default(),
@@ -134,6 +144,8 @@ impl Generations {
             cut_off,
             members,
             is_meta_forked: false,
+            ran_alone,
+            objections,
             released: VecDeque::new(),
         };
         out.subscribe(NO_GROUP, this.subject.clone());
@@ -171,8 +183,10 @@ impl Generations {
     }
 
     /// Notes what an event says about a connection or the record.
-    pub(super) fn note(&mut self, groups: &mut Groups, event: &Event) {
+    pub(super) fn note(&mut self, host: &mut MetaHost, event: &Event) {
+        let groups = &mut host.groups;
         match *event {
+            Event::ConnectionRefused(id) => self.objections.excuse(host, id),
             Event::Connected(id) => {
                 self.peer(groups, id).into_iter().for_each(Peer::close_gate);
                 self.send(groups, id, true);
@@ -281,6 +295,7 @@ impl Generations {
         if self.own.explains(&yours).is_none() {
             self.accept_rollback(host, sender, &yours, &members, last_write);
         }
+        self.objections.excuse(host, sender);
         let origin = self.check_peer(host, sender, own, partners.clone());
         let is_accepted = origin.is_some();
         if is_accepted && !accuses {
@@ -368,8 +383,18 @@ impl Generations {
             self.run = self.run.wrapping_add(1);
             self.own.begin(self.run, origin);
         }
-        let rollback = self.rollback(host.groups.me, origin, partners);
-        self.raise(host, Rollback { is_of_this_run: first_unaware == current, ..rollback });
+        if was_told && origin == Origin::RolledBack {
+            // The replicas were marked then, and may have recovered since.
+            return;
+        }
+        let is_of_this_run = first_unaware == current;
+        let rollback = Rollback {
+            is_of_this_run,
+            is_first_run: is_of_this_run && !self.ran_alone,
+            is_of_known_branch: !is_abandoned,
+            ..self.rollback(host.groups.me, origin, partners)
+        };
+        self.raise(host, rollback);
     }
 
     /// The position that this run has in the history, or will get.
@@ -462,6 +487,8 @@ impl Generations {
             origin,
             partners,
             is_of_this_run: false,
+            is_first_run: false,
+            is_of_known_branch: false,
             is_mutual,
         }
     }
@@ -519,8 +546,12 @@ impl Generations {
         self.counted.is_some_and(|counted| last_write > counted)
     }
 
-    /// The time at which the record is stored next.
     pub(super) fn deadline(&self, now: Time, last_write: WriteId) -> Option<Time> {
+        self.stores_at(now, last_write).into_iter().chain(self.objections.deadline()).min()
+    }
+
+    /// The time at which the record is stored next.
+    fn stores_at(&self, now: Time, last_write: WriteId) -> Option<Time> {
         let has_news = self.has_news(last_write);
         let is_needed = self.storing.is_none() && (self.is_dirty || has_news);
         // Until its first generation, nothing would show after a crash that this run has acted.
@@ -542,7 +573,7 @@ impl Generations {
         }
     }
 
-    /// Stores the time of a fork at once, because the meta group's replica will be set aside.
+    /// Stores the time of a fork at once, because the meta group's replica may be set aside.
     fn note_meta_fork(&mut self, host: &mut MetaHost) {
         let is_forked = host.group().is_some_and(|it| it.raft.recovery().is_forked());
         if is_forked && !self.is_meta_forked {
@@ -565,6 +596,7 @@ impl Generations {
 
     /// Ends the rollbacks that all replicas have responded to, and stores the record if that is due.
     pub(super) fn tick(&mut self, host: &mut MetaHost, shard: ShardStatus, last_write: WriteId) {
+        self.objections.tick(host);
         self.note_meta_fork(host);
         self.note_members(&host.groups.pace.cluster.meta_members);
         let raised = self.raised;
@@ -580,7 +612,7 @@ impl Generations {
             groups.pace.cluster.rollbacks = Vec::new();
             host.is_view_stale = true;
         }
-        if self.deadline(groups.now, last_write) != Some(groups.now) {
+        if self.stores_at(groups.now, last_write) != Some(groups.now) {
             return;
         }
         if self.has_news(last_write) {
@@ -594,6 +626,7 @@ impl Generations {
             cut_off: self.cut_off,
             meta_forked_at: groups.pace.cluster.meta_forked_at,
             members: self.members.clone(),
+            ran_alone: !self.peers.is_empty() && self.position_of_run() == self.own.runs.len(),
         };
         groups.out.push(Command::StoreGenerations(record.to_bytes()));
         self.storing = Some(record.own);

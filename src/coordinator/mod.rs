@@ -117,6 +117,7 @@ impl Coordinator {
             | Event::RecoverGroups
             | Event::Generations(_)
             | Event::GenerationsStored
+            | Event::ConnectionRefused(_)
             | Event::MetaMembers { .. }
             | Event::ServersRemoved(_)
             | Event::ServerTold { .. } => Share::All,
@@ -140,7 +141,7 @@ impl Coordinator {
     /// Handles an event in which it has a [share](Self::share_in), or a message that may not pass yet.
     pub(crate) fn handle(&mut self, event: Event) {
         let host = &mut self.host;
-        self.generations.iter_mut().for_each(|it| it.note(&mut host.groups, &event));
+        self.generations.iter_mut().for_each(|it| it.note(host, &event));
         self.watch.note(&mut host.groups, &event);
         match event {
             Event::Generations(stored) => {

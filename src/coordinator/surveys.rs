@@ -9,19 +9,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::Answer;
 use crate::event::Request;
-use crate::exchange::{Listing, ToShard};
+use crate::exchange::{Choice, Listing, ToShard};
 use crate::groups::Groups;
 use crate::groups::meta_host::MetaHost;
 use crate::groups::recovery::{
     self, MAX_LISTED, MAX_OPEN, Tickets, assigned_name, send, server_name,
 };
-use crate::ids::{PeerId, RequestId};
+use crate::ids::{Index, PeerId, RequestId};
 use crate::internal::api_json::read_required;
 use crate::sorted::{SortedMap, SortedSet, sort_by};
 use crate::time::Time;
 use crate::wire::control::RecoveryMessage;
 use crate::wire::control::recovery::Step;
-use crate::wire::control::recovery::{Condition, Poll, StuckGroup, StuckList};
+use crate::wire::control::recovery::{Condition, StuckGroup, StuckList};
 use crate::wire::{ApiError, ResponseType};
 
 /// The requests that wait for the servers, oldest first.
@@ -35,6 +35,8 @@ const MAX_NAME: usize = 1024;
 struct Survey {
     request: RequestId,
     confirm: bool,
+    /// The name of the server whose replicas the groups continue from.
+    keep: Option<String>,
     nonce: u64,
     until: Time,
     awaited: SortedSet<PeerId>,
@@ -52,6 +54,7 @@ struct Parameters {
     quorum_needed: i64,
     dry_run: bool,
     group: Option<String>,
+    keep: Option<String>,
 }
 
 impl Parameters {
@@ -59,7 +62,10 @@ impl Parameters {
         let groups = &host.groups;
         let read = match request {
             Request::Rescue { confirm, group } => {
-                Self { quorum_needed: 1, dry_run: !confirm, group }
+                Self { quorum_needed: 1, dry_run: !confirm, group, keep: None }
+            }
+            Request::RescueFrom { server, group } => {
+                Self { quorum_needed: 1, dry_run: false, group, keep: Some(server) }
             }
             Request::Api { payload, .. } => read_required(&payload, &groups.config.limits)?,
             _ => return Err(ApiError::BAD_REQUEST),
@@ -69,6 +75,8 @@ impl Parameters {
             "raft: rescue quorum must be between 1 and current quorum"
         } else if read.group.as_ref().is_some_and(|name| name.len() > MAX_NAME) {
             "the group's name is too long"
+        } else if read.keep.as_ref().is_some_and(|name| name.len() > MAX_NAME) {
+            "the server's name is too long"
         } else if !groups.pace.cluster.recovers {
             "this server's driver does not support it"
         } else if pending >= MAX_OPEN {
@@ -122,8 +130,8 @@ impl Surveys {
     /// Starts the survey for a request that [is a rescue](Request::is_rescue).
     pub(super) fn begin(&mut self, host: &mut MetaHost, request: RequestId, body: Request) {
         let (read, groups) = (Parameters::read(host, body, self.0.len()), &mut host.groups);
-        let (confirm, only) = match read {
-            Ok(Parameters { dry_run, group, .. }) => (!dry_run, group),
+        let (confirm, only, keep) = match read {
+            Ok(Parameters { dry_run, group, keep, .. }) => (!dry_run, group, keep),
             Err(error) => {
                 let refusal = Response::new(groups, Some(error), &StuckList::default()).encode();
                 return groups.out.answer(request, refusal);
@@ -136,6 +144,7 @@ impl Surveys {
         self.0.push_back(Survey {
             request,
             confirm,
+            keep,
             nonce,
             until: groups.now + groups.config.timers.heartbeat * 2,
             awaited: servers.iter().copied().chain([me]).collect(),
@@ -178,7 +187,7 @@ impl Surveys {
 
     /// Responds to the requests whose surveys are complete or out of time.
     pub(super) fn finish_due(&mut self, host: &mut MetaHost) {
-        let (now, me) = (host.groups.now, host.groups.me);
+        let now = host.groups.now;
         let is_due = |survey: &mut Survey| survey.awaited.is_empty() || survey.until <= now;
         while let Some(mut survey) = self.0.pop_front_if(is_due) {
             let (list, groups) = (&mut survey.list, &host.groups);
@@ -186,7 +195,7 @@ impl Surveys {
                 // Their survivor has stopped, or has not told them of its rescue yet.
                 list.undecided = list.undecided.saturating_add(core::mem::take(&mut list.waiting));
             }
-            let why = objection(host, &survey.list).filter(|_| survey.confirm);
+            let why = objection(host, &survey).filter(|_| survey.confirm);
             let error = why.map(|why| ApiError::CLUSTER_RESCUE.with(&[("err", &why)]));
             let consents = survey.confirm && error.is_none();
             let response = Response {
@@ -196,11 +205,8 @@ impl Surveys {
             };
             let response = response.encode();
             host.groups.out.answer(survey.request, response);
-            for (server, ticket) in survey.tickets.into_iter().filter(|_| consents) {
-                match server == me {
-                    true => confirm(host, ticket),
-                    false => send(&mut host.groups.out, me, server, Step::Confirm { ticket }),
-                }
+            if consents {
+                survey.send_consent(host);
             }
         }
     }
@@ -214,16 +220,12 @@ impl Surveys {
                     self.collect(host, from, nonce, ticket, list);
                 }
             }
-            Step::Confirm { ticket } => confirm(host, ticket),
-            Step::Poll(Poll { ref group, .. })
-            | Step::State { ref group, .. }
-            | Step::Campaign { ref group }
-            | Step::Superseded { ref group, .. } => {
-                match host.group().is_some_and(|meta| meta.raft.name().as_str() == group) {
-                    true => recovery::receive(&mut host.groups, from, message),
-                    false => host.tell(ToShard::Recovery(from, message.into())),
-                }
-            }
+            Step::Confirm { ticket } => confirm(host, ticket, Choice::Listed),
+            Step::Keep { ticket } => confirm(host, ticket, Choice::ThisServer),
+            ref step => match host.group().map(|meta| meta.raft.name().as_str()) == step.group() {
+                true => recovery::receive(&mut host.groups, from, message),
+                false => host.tell(ToShard::Recovery(from, message.into())),
+            },
         }
     }
 
@@ -241,15 +243,48 @@ impl Surveys {
     }
 }
 
+impl Survey {
+    /// Sends the consent to the server that the operator has chosen, or else to all.
+    fn send_consent(self, host: &mut MetaHost) {
+        let me = host.groups.me;
+        let kept = self.keep.as_deref().map(PeerId::from_name);
+        for (server, ticket) in self.tickets {
+            let (choice, step) = match kept {
+                None => (Choice::Listed, Step::Confirm { ticket }),
+                Some(kept) if kept == server => (Choice::ThisServer, Step::Keep { ticket }),
+                Some(_) => continue,
+            };
+            match server == me {
+                true => confirm(host, ticket, choice),
+                false => send(&mut host.groups.out, me, server, step),
+            }
+        }
+    }
+}
+
 /// The reason why a list cannot be confirmed, if there is one.
-fn objection(host: &MetaHost, list: &StuckList) -> Option<String> {
+fn objection(host: &MetaHost, Survey { list, keep, .. }: &Survey) -> Option<String> {
     if list.groups.is_empty() {
         return Some(match host.group().and_then(|meta| meta.raft.leader()) {
             Some(_) => "raft: leader is known, and no group is stuck".into(),
             None => "no group is stuck".into(),
         });
     }
-    // Of two rescues, the one with less data could prevail.
+    if let Some(server) = keep {
+        let can_keep = list.groups.iter().any(|group| can_continue_from(group, server));
+        let has_left = |group: &&StuckGroup| {
+            group.conflict.as_ref().is_some_and(|conflict| conflict.server == *server)
+        };
+        return (!can_keep).then(|| match list.groups.iter().find(has_left) {
+            Some(StuckGroup { name, .. }) => {
+                format!("{name} has left server {server:?}: first scale it up, or move it back")
+            }
+            None => {
+                format!("server {server:?} has no replica that waits in one of the listed groups")
+            }
+        });
+    }
+    // Two rescues of one group would end in a conflict.
     list.groups.iter().find_map(|one| {
         let rival = list.groups.iter().find(|other| is_unheard_rival(one, other))?;
         Some(format!(
@@ -260,9 +295,21 @@ fn objection(host: &MetaHost, list: &StuckList) -> Option<String> {
     })
 }
 
+fn can_continue_from(group: &StuckGroup, server: &str) -> bool {
+    match &group.conflict {
+        Some(conflict) => conflict.server == server && !conflict.unassigned,
+        None => group
+            .replicas
+            .iter()
+            .any(|replica| replica.server == server && replica.last_index > Index::ZERO),
+    }
+}
+
 /// Whether `other` is the same group, with a survivor that does not respond to that of `one`.
 fn is_unheard_rival(one: &StuckGroup, other: &StuckGroup) -> bool {
     one.raft_group == other.raft_group
+        && one.conflict.is_none()
+        && other.conflict.is_none()
         && one
             .replicas
             .iter()
@@ -276,9 +323,9 @@ fn list(host: &mut MetaHost, to: PeerId, nonce: u64, only: Option<String>) {
     host.tell(ToShard::Survey(listing.into()));
 }
 
-fn confirm(host: &mut MetaHost, ticket: u64) {
-    let includes_meta = Tickets::confirm(&mut host.groups, ticket, false);
-    host.tell(ToShard::Rescue { ticket, includes_meta });
+fn confirm(host: &mut MetaHost, ticket: u64, choice: Choice) {
+    let includes_meta = Tickets::confirm(&mut host.groups, ticket, choice, false);
+    host.tell(ToShard::Rescue { ticket, choice, includes_meta });
 }
 
 fn offline(host: &MetaHost, survey: &Survey) -> Vec<String> {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{GroupName, Index, PeerId, Sequence, Term};
+use crate::sorted::sort_by_key;
 
 /// The contents of a group's disk when it is opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,15 +125,43 @@ impl Impairment {
     pub(crate) const ROLLED_BACK: &str = "rollback";
     /// The one for a log that may have left its group's history.
     pub(crate) const FORKED: &str = "fork";
+    /// The one for a disk whose restore an operator has declared.
+    pub(crate) const DECLARED: &str = "restore";
+    /// The one for a replica that may be set aside without further consent.
+    pub(crate) const EXPENDABLE: &str = "expendable";
+    /// Those that describe the replica's history, and not damage. No other finding displaces them.
+    const OF_HISTORY: [&str; 4] =
+        [Self::FORKED, Self::ROLLED_BACK, Self::DECLARED, Self::EXPENDABLE];
+
+    pub(crate) fn has(&self, file: &str) -> bool {
+        self.found.iter().any(|damage| damage.file == file)
+    }
+
+    /// Adds findings, up to the limit.
+    pub(crate) fn add(&mut self, mut found: Vec<Damage>) {
+        found.retain(|damage| !self.found.contains(damage));
+        self.found.append(&mut found);
+        sort_by_key(&mut self.found, |damage| {
+            let rank = Self::OF_HISTORY.iter().position(|file| *file == damage.file);
+            rank.unwrap_or(Self::OF_HISTORY.len())
+        });
+        self.found.truncate(Self::DAMAGES);
+    }
+
+    /// Whether the member's own disk went back in time.
+    pub(crate) fn is_of_restore(&self) -> bool {
+        self.has(Self::ROLLED_BACK) || self.has(Self::DECLARED)
+    }
 
     /// Whether the member may have committed records that its group has replaced with others.
     pub fn is_of_fork(&self) -> bool {
-        self.found.iter().any(|damage| damage.file == Self::FORKED)
+        self.has(Self::FORKED)
     }
 
     /// Whether the only finding is a disk that went back in time.
     pub fn is_of_rollback(&self) -> bool {
-        !self.found.is_empty() && self.found.iter().all(|damage| damage.file == Self::ROLLED_BACK)
+        let is_of_history = |damage: &Damage| Self::OF_HISTORY.contains(&damage.file.as_str());
+        self.is_of_restore() && !self.is_of_fork() && self.found.iter().all(is_of_history)
     }
 
     /// Whether the only finding is an empty disk, which a new server also has.
@@ -245,6 +274,13 @@ pub struct StoreMark {
 }
 
 impl StoreMark {
+    /// The mark after [`Command::CutStream`](crate::Command::CutStream).
+    #[must_use]
+    pub fn cut(self, after: Sequence) -> Self {
+        let last = self.last.min(after);
+        Self { first: self.first.min(last.next()), last, last_time: 0, ..self }
+    }
+
     /// The last record that is at least partly applied.
     pub(crate) fn begun(&self) -> Index {
         self.applied.plus(u64::from(self.entries > 0))
@@ -260,6 +296,13 @@ pub struct Damage {
     pub offset: Option<u64>,
     /// A description of the fault.
     pub what: String,
+}
+
+impl Damage {
+    /// A finding about a whole replica. `file` is one of the constants of [`Impairment`].
+    pub(crate) fn of_replica(file: &str, what: impl Into<String>) -> Self {
+        Self { file: file.into(), offset: None, what: what.into() }
+    }
 }
 
 impl fmt::Display for Damage {

@@ -140,12 +140,13 @@ pub enum Request {
     /// sends it the log, and it neither votes nor counts towards a quorum.
     /// [`AddPeer`](Self::AddPeer) promotes it. Send it again after a restart.
     Learn,
-    /// Lists the groups of the whole cluster that cannot elect a leader, as JSON, with the state of
-    /// each replica. Any open group of any node takes it, after
+    /// Lists the groups of the whole cluster that cannot elect a leader or have a conflict, as JSON, with
+    /// the state of each replica. Any open group of any node takes it, after
     /// [`Event::RecoverGroups`](super::Event::RecoverGroups).
     Rescue {
         /// Whether each listed group then continues from its best survivor, which may lose
-        /// acknowledged changes. The response does not wait for that.
+        /// acknowledged changes. In a conflict, that is the history which serves. The response does not
+        /// wait for that.
         confirm: bool,
         /// Restricts the list to the meta group and this group, with its consumers if it is a stream.
         group: Option<String>,
@@ -156,6 +157,15 @@ pub enum Request {
         /// From one to [`Limits::append_entry_entries`](crate::limits::Limits::append_entry_entries)
         /// entries. Together they must fit into a message between peers.
         entries: Vec<Bytes>,
+    },
+    /// Like a confirmed [`Rescue`](Self::Rescue), but each listed group continues from this server's
+    /// replica. In a [conflict](crate::command::Report::Conflict), the replicas that serve stop first, and
+    /// set their data aside.
+    RescueFrom {
+        /// The server's name.
+        server: String,
+        /// As in `Rescue`.
+        group: Option<String>,
     },
 }
 
@@ -172,12 +182,12 @@ impl Request {
         )
     }
 
-    /// Whether this is a [`Rescue`](Self::Rescue), or the [`Api`](Self::Api) request `META.RESCUE`.
-    /// Both concern the whole cluster, and need no leader.
+    /// Whether this is a [`Rescue`](Self::Rescue), a [`RescueFrom`](Self::RescueFrom), or the
+    /// [`Api`](Self::Api) request `META.RESCUE`. They concern the whole cluster, and need no leader.
     pub fn is_rescue(&self) -> bool {
         match self {
             Self::Api { subject, .. } => subject == "$JS.API.META.RESCUE",
-            other => matches!(other, Self::Rescue { .. }),
+            other => matches!(other, Self::Rescue { .. } | Self::RescueFrom { .. }),
         }
     }
 }

@@ -105,11 +105,47 @@ pub(crate) fn to_erase(groups: &mut Groups, name: &str) -> Option<GroupName> {
 }
 
 /// Erases a closed group that was deleted, unless it has stored messages while an earlier run was cut off.
+/// A meta replica that may be of another history erases nothing.
 pub(crate) fn erase(groups: &mut Groups, name: GroupName) {
+    if groups.pace.cluster.is_meta_forked {
+        return;
+    }
     if let Some(since) = groups.pace.cluster.was_cut_off {
         groups.out.push(Command::SetAsideIfWritten { name: name.clone(), since });
     }
     groups.out.push(Command::EraseGroup(name));
+}
+
+/// Sets a deleted group's replica aside if that is of another history, which the client did not know.
+pub(crate) fn keep_if_forked(groups: &mut Groups, name: &str) {
+    let id = GroupName::new(name).ok().and_then(|name| groups.names.get(&name).copied());
+    let is_needed = |id: &GroupId| {
+        let recovery = groups.group_at(*id).map(|group| group.raft.recovery());
+        recovery.is_some_and(|recovery| recovery.is_forked() && !recovery.is_expendable())
+    };
+    if let Some(id) = id.filter(is_needed)
+        && let Some(group) = groups.remove_group(id)
+    {
+        Superseded::keep_data(groups, &group);
+        groups.out.push(Command::CloseGroup(id));
+        groups.assigned.take(id);
+    }
+}
+
+/// Whether a consumer's acks are of the messages that its stream has at those sequences.
+fn follows_its_stream(groups: &Groups, group: &Group) -> bool {
+    let StateMachine::Consumer(consumer) = &group.machine else { return false };
+    let Topic { account, stream, .. } = &group.info.topic;
+    let key = StreamKey { account: account.clone(), name: stream.clone() };
+    let Some(own) = groups.assigned_stream(&key).and_then(|id| groups.group_at(id)) else {
+        return false;
+    };
+    let trail = &consumer.extensions.trail;
+    let is_contradicted = own.stream().is_some_and(|stream| {
+        trail.differs_in(stream.index())
+            || own.leading.is_some() && trail.end() > stream.index().last()
+    });
+    !is_contradicted && !group.raft.recovery().went_back()
 }
 
 /// Describes a deleted stream that must be set aside, because it has stored messages while its server
@@ -415,8 +451,11 @@ impl Groups {
         self.assigned.removed.closed(id);
         self.assigned.blank.retain(|(blank, _)| *blank != id);
         self.names.remove(group.raft.name());
+        let is_trusted = follows_its_stream(self, &group);
         let acked = match &mut group.machine {
-            StateMachine::Consumer(consumer) => core::mem::take(&mut consumer.released.acked),
+            StateMachine::Consumer(consumer) if is_trusted => {
+                core::mem::take(&mut consumer.released.acked)
+            }
             _ => SortedSet::new(),
         };
         if let Some(stream) = group.stream() {

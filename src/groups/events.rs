@@ -135,6 +135,7 @@ impl Groups {
                 review_memory!(self);
             }
             Event::EraseRanges => self.pace.erases_ranges = true,
+            Event::CutStreams => self.pace.cuts_streams = true,
             Event::WorkPerStep(visits) => self.pace.work.set_step(visits),
             Event::PageIndexes { resident } => self.pace.resident_messages = Some(resident),
             Event::Copies(copies) => super::recovery::Copies::update(self, copies),
@@ -186,6 +187,7 @@ impl Groups {
             | Event::ServersRemoved(_)
             | Event::Generations(_)
             | Event::GenerationsStored
+            | Event::ConnectionRefused(_)
             | Event::Shards(_)
             | Event::Client(_) => {}
         }

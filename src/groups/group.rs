@@ -74,6 +74,8 @@ pub(crate) struct Group {
     /// The state of the other replicas, while the group has no leader.
     pub(super) census: Option<Box<Census>>,
     pub(super) halt: Halt,
+    /// `None` unless the group's history has parted.
+    pub(super) divergence: Option<Box<recovery::Divergence>>,
     /// Whether a consumer remembers sequences of this empty stream, which must then not start again.
     pub(super) is_outlived: bool,
     /// The number of the last rollback that this replica has responded to.
@@ -213,6 +215,7 @@ impl Group {
             copy: None,
             reviewed: 0,
             is_outlived: false,
+            divergence: None,
             configured_alone: members == [me],
             in_memory: false,
             queries: Queries::default(),
@@ -564,6 +567,7 @@ impl Group {
                 break;
             }
             super::charges::count_stored(self, context);
+            recovery::tell_readers(self);
             if recovery::facts(self, &context.pace.cluster).has_newer_config() {
                 self.stream_mut().into_iter().for_each(Stream::keep_logged_config);
             }

@@ -99,6 +99,9 @@ impl Group {
             (StateMachine::Stream(stream), Health::Healthy) => stream
                 .unresolved_difference()
                 .map_or(Health::Healthy, |(first, last)| Health::Differs { first, last }),
+            _ if super::recovery::Divergence::conflict(self).is_some() => {
+                Health::Stuck(alloc::format!("conflict: {}", super::recovery::CONFLICT))
+            }
             (_, health) if super::recovery::survivor(self).is_some() => {
                 Health::Stuck(alloc::format!("{health}; {}", super::recovery::STUCK))
             }

@@ -54,9 +54,12 @@ impl Group {
         request: Request,
     ) {
         let is_read = matches!(request, Request::Read { .. } | Request::ReadLast { .. });
-        if is_read && self.is_outside() {
-            let why =
-                "this server is not a member of the stream: it was removed, or is not added yet";
+        if is_read && super::recovery::is_withheld(self) {
+            let why = if self.is_outside() {
+                "this server is not a member of the stream: it was removed, or is not added yet"
+            } else {
+                "this replica may be of another history than the stream's"
+            };
             let error = ApiError::STREAM_GENERAL.with(&[("err", &why)]);
             return context.out.answer(id, error_answer(error));
         }

@@ -33,6 +33,14 @@ pub(crate) struct ClusterFacts {
     pub(crate) outside_of: Option<Vec<PeerId>>,
     /// The lowest number of a stream's update since the meta group's last rescue; zero without one.
     pub(crate) first_update: u64,
+    /// The peers whose objection this server still waits for after its start.
+    pub(crate) unheard: Vec<PeerId>,
+    /// Whether this server's replica of the meta group may be of another history than the cluster's.
+    pub(crate) is_meta_forked: bool,
+    /// Whether this server has started on a disk whose restore was declared.
+    pub(crate) was_declared: bool,
+    /// Whether the disk was known to be restored before this start. It may lack whole groups.
+    pub(crate) was_rolled_back: bool,
     /// The rollbacks that some local replica may not have responded to, oldest first.
     pub(crate) rollbacks: Vec<Rollback>,
 }
@@ -48,6 +56,10 @@ pub(crate) struct Rollback {
     pub(crate) partners: Vec<PeerId>,
     /// Whether this server has found the rollback of its own disk in the first run after it.
     pub(crate) is_of_this_run: bool,
+    /// Whether the server has not even run without peers since, so that its logs opened as they were restored.
+    pub(crate) is_first_run: bool,
+    /// Whether the restored state is an earlier one of the history that the witness knows.
+    pub(crate) is_of_known_branch: bool,
     /// Whether that peer has in turn known a generation that this disk lacks.
     pub(crate) is_mutual: bool,
 }

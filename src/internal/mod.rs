@@ -22,5 +22,6 @@ pub mod random;
 pub(crate) mod resend;
 pub mod sorted;
 pub(crate) mod submitted;
+pub(crate) mod trail;
 pub mod usage;
 pub(crate) mod work;

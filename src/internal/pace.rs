@@ -50,6 +50,8 @@ pub struct Pace {
     pub(crate) resident_messages: Option<u64>,
     /// See [`Event::SaveIndexes`](crate::event::Event::SaveIndexes).
     pub(crate) saves_indexes: bool,
+    /// See [`Event::CutStreams`](crate::event::Event::CutStreams).
+    pub(crate) cuts_streams: bool,
     /// See [`Event::EraseRanges`](crate::event::Event::EraseRanges).
     pub(crate) erases_ranges: bool,
     /// The streams whose index may have pages.

@@ -212,7 +212,7 @@ impl Accounts {
         let own: Vec<_> = ids.filter(|id| account_of(groups, *id) == Some(name)).collect();
         for id in &own {
             self.global.parts.retention.forget(*id);
-            self.global.parts.sourcing.forget(groups, *id);
+            self.global.parts.sourcing.forget(&mut groups.out, *id);
         }
         let streams = groups.assignments().into_iter().flat_map(|all| all.of_account(name));
         let changes: Vec<_> = streams.map(|(key, _)| Change::StreamAssigned(key.clone())).collect();

@@ -156,6 +156,12 @@ impl Store {
         self.mark = Some(*mark);
     }
 
+    /// Removes the messages after a sequence, as [`Command::CutStream`](crate::Command::CutStream) does.
+    pub fn cut(&mut self, after: Sequence) {
+        self.messages.split_off(&after.next());
+        self.mark = self.mark.map(|mark| mark.cut(after));
+    }
+
     fn add(&mut self, block: &Bytes, places: &[Place]) {
         for place in places {
             let Ok(message) = message(block, place) else { continue };

@@ -36,6 +36,8 @@ pub struct Setup {
     pub generations: Option<Bytes>,
     /// See [`Event::Adapt`]. Default: `None`.
     pub memory_budget: Option<ByteCount>,
+    /// Whether the disk can cut a stream, for [`Event::CutStreams`]. Default: false.
+    pub cuts_streams: bool,
 }
 
 impl Default for Setup {
@@ -50,6 +52,7 @@ impl Default for Setup {
             sharding: Sharding::new(1),
             generations: None,
             memory_budget: None,
+            cuts_streams: false,
         }
     }
 }
@@ -76,6 +79,7 @@ impl Setup {
         ]);
         events.extend(self.sets_aside.then_some(Event::RecoverGroups));
         events.extend(self.generations.clone().filter(|_| self.sets_aside).map(Event::Generations));
+        events.extend(self.cuts_streams.then_some(Event::CutStreams));
         events.extend(self.erases_ranges.then_some(Event::EraseRanges));
         events.extend(self.resident_messages.map(|resident| Event::PageIndexes { resident }));
         events.extend(self.resident_messages.map(|_| Event::SaveIndexes));

@@ -19,7 +19,6 @@ use crate::shard::{Shard, status};
 use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wake::Wake;
-use crate::wire::control::recovery::{Poll, Step};
 
 #[derive(Debug, Default)]
 pub(super) struct Mail {
@@ -105,8 +104,8 @@ impl Pool {
             ToShard::Liveness(view) => self.share_liveness(view),
             ToShard::Cluster(view) => self.tell_workers(|| ToShard::Cluster(view.clone())),
             ToShard::MetaReplaced => self.tell_workers(|| ToShard::MetaReplaced),
-            &mut ToShard::Rescue { ticket, includes_meta } => {
-                self.tell_workers(|| ToShard::Rescue { ticket, includes_meta })
+            &mut ToShard::Rescue { ticket, choice, includes_meta } => {
+                self.tell_workers(|| ToShard::Rescue { ticket, choice, includes_meta })
             }
             ToShard::Committed(it) => to = shard_of(home, &it.account, &it.stream),
             ToShard::Inquire(it) => to = shard_of(home, &it.stream.account, &it.stream.name),
@@ -115,12 +114,8 @@ impl Pool {
             }
             ToShard::Release(group) => to = self.find(|it| it.names.contains_key(&**group)),
             ToShard::Recovery(_, message) => {
-                if let Step::Poll(Poll { group, .. })
-                | Step::State { group, .. }
-                | Step::Campaign { group }
-                | Step::Superseded { group, .. } = &message.0
-                {
-                    to = self.find(|it| it.names.contains_key(&**group));
+                if let Some(group) = message.0.group() {
+                    to = self.find(|shard| shard.names.contains_key(group));
                 }
             }
             ToShard::Published(message) => to = self.subscriber(&message.subject),

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::canary::inject_bug;
 use crate::command::{Report, Role};
-use crate::ids::{PeerId, Term, WriteId};
+use crate::ids::{Index, PeerId, Term, WriteId};
 use crate::outbox::Outbox;
 use crate::sorted::SortedSet;
 use crate::subject::Subject;
@@ -103,6 +103,16 @@ impl Candidate {
     }
 }
 
+/// Whether a member that has just started must first hear another, which may know that its disk was
+/// restored. Until then it neither campaigns nor votes.
+fn awaits_objections(raft: &Raft, context: &Context<'_>) -> bool {
+    let unheard = &context.pace.cluster.unheard;
+    let may_be_restored = !raft.policy.in_memory && raft.last_index() > Index::ZERO;
+    unheard.iter().any(|peer| raft.others().contains(peer))
+        && may_be_restored
+        && !raft.sightings.has_followed
+}
+
 impl Raft {
     /// Starts an election in the next term immediately. A member that may not lead does not
     /// campaign.
@@ -111,6 +121,14 @@ impl Raft {
             return;
         }
         self.cancel_catchup(context.out, Cancelled::Campaign);
+        if awaits_objections(self, context) {
+            let unit = short_timeout(context);
+            let soon = context.random.duration(unit..unit * 2);
+            if let State::Follower(follower) = &mut self.state {
+                (follower.last_contact, follower.timeout) = (context.now, soon);
+                return;
+            }
+        }
         // No term follows the last one, and reusing it could lead to a second vote.
         let last_term = self.terms.promised() == Term::MAX;
         let may_lead = self.may_lead;
@@ -210,6 +228,11 @@ impl Raft {
         let ignored =
             self.state.has_lease(context, view!(self)) && self.leader() != Some(candidate);
         let ignored = ignored || context.pace.fitness.is_deaf(candidate);
+        if awaits_objections(self, context) {
+            // The candidate repeats its request in its next term, unless this member wins first.
+            self.hasten_election(context, candidate);
+            return Ok(());
+        }
         if candidate == self.me || ignored && request.term > self.terms.promised() {
             if let State::Follower(follower) = &mut self.state {
                 follower.ignored = Some(Box::new(IgnoredRequest { request, reply }));

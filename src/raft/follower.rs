@@ -229,6 +229,7 @@ impl Raft {
             return Ok(());
         }
         self.recovery.leader_found();
+        self.sightings.has_followed = true;
         self.discard_tail(context);
         self.discard_log_without_snapshot(context);
         if term > self.terms.current() {
@@ -323,8 +324,8 @@ impl Raft {
         if index <= self.log.commit() {
             let why = format!("a leader contradicts committed record {index}");
             if self.policy.takes_census {
-                let damage = Damage { file: Impairment::FORKED.into(), offset: None, what: why };
-                self.fence(context, LostState::Everything, damage);
+                let fork = Damage::of_replica(Impairment::FORKED, why);
+                self.fence(context, LostState::Everything, alloc::vec![fork]);
             } else {
                 self.halt(context, why);
             }

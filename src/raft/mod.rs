@@ -405,7 +405,11 @@ impl Raft {
             && self.policy.takes_census
             && Incarnation::of(term) > Incarnation::of(current)
         {
-            self.sightings.note_claim();
+            // The census would not ask a server that the group has removed.
+            match from.filter(|peer| !self.members().contains(peer)) {
+                Some(outsider) => self.sightings.note_leader(outsider),
+                None => self.sightings.note_claim(),
+            }
         } else if let Err(reason) = handled {
             let why = alloc::format!("{subject}: {reason}");
             context.out.report(self.group, Report::Refused { from, why });

@@ -12,12 +12,14 @@ pub(crate) struct Sightings {
     has_visitor: bool,
     /// The sender of a message from an older incarnation.
     outdated: Option<PeerId>,
-    /// The leader whose messages a forked member ignores.
+    /// A server that may lead another history: any for a forked member, or a non-member in a newer incarnation.
     leader: Option<PeerId>,
     /// The servers that knew no leader at their last response to the census.
     leaderless: SortedSet<PeerId>,
     /// The time until which a leader's message may be older than this member's start.
     doubts_until: Time,
+    /// Whether the member has followed a leader since it opened.
+    pub(super) has_followed: bool,
 }
 
 impl Sightings {

@@ -9,6 +9,7 @@
 //! snapshot. The log alone shows that this step is due, so it survives a crash.
 
 use alloc::vec;
+use alloc::vec::Vec;
 
 use bytes::Bytes;
 
@@ -51,10 +52,10 @@ impl Raft {
 
     /// Stops voting, acknowledging and leading, also across a restart, because the log may be
     /// missing committed records.
-    pub(crate) fn fence(&mut self, context: &mut Context<'_>, lost: LostState, damage: Damage) {
+    pub(crate) fn fence(&mut self, context: &mut Context<'_>, lost: LostState, found: Vec<Damage>) {
         self.wake(context);
         self.terms.drop_unsent();
-        self.recovery.impair(lend!(self, context), lost, vec![damage]);
+        self.recovery.impair(lend!(self, context), lost, found);
         self.become_follower(context, None);
         if lost == LostState::Everything {
             self.recovery.set_intact_since(None);

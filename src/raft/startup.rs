@@ -472,6 +472,7 @@ impl Raft {
         if self.log.last().term > self.term() {
             self.terms.enter(self.log.last().term);
         }
+        self.log.note_opened();
         let report = Report::Opened { covered, last: self.log.last().index };
         context.out.report(self.group, report);
         self.leader_seen = context.now;

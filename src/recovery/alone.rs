@@ -72,6 +72,8 @@ pub(crate) const fn knows_donors(facts: &Facts<'_>) -> bool {
 pub(crate) fn next_step(phase: Phase, facts: &Facts<'_>, remains: Remains) -> Step {
     let last = facts.disk.last_index;
     match remains {
+        // The census starts a new incarnation, as for every other declared group.
+        _ if facts.disk.is_declared && !facts.disk.is_survivor => Step::Wait,
         Remains::Stream(store) => next_step_of_stream(phase, last, store),
         Remains::Plain { applied } if phase.is_salvaging() && applied > last => Step::Rebase,
         Remains::Consumer | Remains::Meta { lost_only_end: true } => Step::Accept(None),

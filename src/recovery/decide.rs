@@ -3,12 +3,13 @@
 //! Invariant: only [`Action::Rescue`], [`rescues_itself`] and the steps of [`alone`](super::alone) give
 //! up committed records.
 
+use super::conflict::{may_yield, serves_alone};
 use super::facts::{Findings, Vacancy};
 use super::verdict::{Remedy, Verdict};
 use super::{Company, Facts, Incarnation, Kind, Phase};
 use crate::ids::{PeerId, Term};
 use crate::time::Time;
-use crate::wire::control::recovery::{Condition, Replica};
+use crate::wire::control::recovery::{Condition, LogPoint, Replica};
 
 /// What a replica does after a census.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +41,10 @@ pub(crate) fn decide(phase: Phase, facts: &Facts<'_>, found: &Findings<'_>) -> O
     let Some(verdict) = facts.view(found.replicas).judge() else {
         return found_blindly(facts, found);
     };
+    if found.is_chosen {
+        let verdict = Verdict { survivor: facts.me, remedy: None, ..verdict };
+        return Some(Decision { action: Action::Rescue, is_stuck: phase == Phase::Stuck, verdict });
+    }
     let timers = found.timers;
     // Replicas that can elect a leader may first have to fetch messages from each other.
     let is_overdue = match verdict.may_elect {
@@ -80,12 +85,15 @@ fn needs_no_consent(
     is_overdue: bool,
 ) -> bool {
     let in_memory = facts.policy.in_memory;
-    if !in_memory && facts.may_be_outdated() && !found.any(Replica::has_records) {
-        // The stream may have moved to servers that a rescued meta group does not know of.
-        return false;
-    }
     if found.replicas.get(&verdict.survivor).is_some_and(|it| it.condition == Condition::SetAside) {
         // A copy brings back the messages that were deleted since.
+        return false;
+    }
+    if verdict.remedy == Some(Remedy::Restore) {
+        return true;
+    }
+    if !in_memory && facts.may_be_outdated() && !found.any(Replica::has_records) {
+        // The stream may have moved to servers that a rescued meta group does not know of.
         return false;
     }
     if found.is_deserted && outlives_removed_servers(facts, found) && loses_nothing(facts, found) {
@@ -190,8 +198,12 @@ pub(crate) fn plan_rescue(
     let rescues = 1 + if has_forgotten { draw() % spread } else { 0 };
     let is_replacement = outlives_removed_servers(facts, found);
     let view = facts.view_of_members(found.replicas);
+    let holders = || found.replicas.values().filter(|replica| replica.has_records());
+    let has_rival = holders().any(|replica| replica.condition == Condition::Forked)
+        && (found.is_chosen || holders().count() > 1);
+    let next = highest.max(recorded).after(rescues, rank(facts, found, now));
     Rescue {
-        incarnation: highest.max(recorded).after(rescues, rank(facts, found, now)),
+        incarnation: next.map(|next| if has_rival { next.replacing_history() } else { next }),
         is_lossless: recorded <= highest
             && facts.knows_target()
             && view.has_everything(|it| is_replacement && it.is_unused()),
@@ -209,8 +221,11 @@ fn rank(facts: &Facts<'_>, found: &Findings<'_>, now: Time) -> u8 {
     let servers = others().count() as u64 + 1;
     let is_intact =
         found.replicas.get(&facts.me).is_some_and(|it| it.condition == Condition::Intact);
-    let higher_ranks =
-        if is_intact { 0 } else { u64::from(u8::MAX).saturating_sub(position) / servers };
+    let higher_ranks = if is_intact {
+        0
+    } else {
+        u64::from(Incarnation::MAX_RANK).saturating_sub(position) / servers
+    };
     let milliseconds = now.as_nanos() / 1_000_000;
     let step = milliseconds.checked_rem(higher_ranks).map_or(0, |it| it + 1);
     (position + step * servers) as u8
@@ -222,19 +237,26 @@ pub(crate) enum Encounter {
     Ignore,
     /// Apply the records that are known to be committed. The other replica may need their messages.
     Apply,
-    /// Become impaired, but keep the data: it is the best if the survivor of a rescue is lost too.
+    /// Become impaired, but keep the data: the survivor of a rescue may lack it, or be lost too.
     Fence,
     /// Set the data aside, and start empty in this incarnation.
     SetAside(Incarnation),
     /// Halt, because an application's state machine has applied records that the group has replaced.
     Halt,
-    /// Keep the data, and have an operator choose between it and the group that serves.
-    StandOff,
+    /// Keep the data, which is of another history than the group's.
+    Fork,
+    /// Go on serving, and tell the other replica to stop.
+    Contest,
 }
 
 /// Decides on one response to a census. `has_called` is whether the sender's own message prompted the poll.
-pub(crate) fn meet(facts: &Facts<'_>, other: &Replica, has_called: bool) -> Encounter {
-    let own = Incarnation::of(facts.disk.term);
+pub(crate) fn meet(
+    facts: &Facts<'_>,
+    own: &Replica,
+    other: &Replica,
+    has_called: bool,
+) -> Encounter {
+    let own_incarnation = Incarnation::of(facts.disk.term);
     let incarnation = Incarnation::of(other.term);
     if facts.disk.is_halted {
         return Encounter::Ignore;
@@ -243,21 +265,23 @@ pub(crate) fn meet(facts: &Facts<'_>, other: &Replica, has_called: bool) -> Enco
         // Neither its commits nor its rescue need be the group's.
         return Encounter::Ignore;
     }
-    if facts.disk.is_forked && incarnation <= own {
-        let serves = other.has_leader && other.condition == Condition::Intact;
+    let may_yield = may_yield(facts, own, other);
+    if facts.disk.is_forked && incarnation <= own_incarnation {
+        // A server of release 0.3.0 does not say whether it is the leader.
+        let serves = other.serves() && (other.provenance.is_some() || has_called);
         let is_informed = facts.assignment.is_none() || facts.cluster.knows_assignments;
         return match facts.kind {
-            _ if !serves || facts.disk.is_survivor => Encounter::Ignore,
-            _ if incarnation < own => Encounter::StandOff,
-            _ if !has_called || !is_informed => Encounter::Ignore,
+            _ if !serves || !may_yield || facts.disk.is_survivor => Encounter::Ignore,
+            _ if !is_informed && !facts.cluster.is_meta_forked => Encounter::Ignore,
             Kind::Plain if facts.disk.has_applied => Encounter::Halt,
             _ => Encounter::SetAside(incarnation),
         };
     }
-    if incarnation == own && has_founded_again(facts, other) {
-        return Encounter::SetAside(incarnation);
+    if incarnation == own_incarnation && has_founded_again(facts, other) {
+        let is_unused = own.past().written == LogPoint::default();
+        return if is_unused { Encounter::SetAside(incarnation) } else { Encounter::Fork };
     }
-    if incarnation <= own || facts.disk.is_opening {
+    if incarnation <= own_incarnation || facts.disk.is_opening {
         return if other.has_leader { Encounter::Ignore } else { Encounter::Apply };
     }
     // Without a leader, a replica that is impaired or in a catchup may need this one's messages.
@@ -266,8 +290,10 @@ pub(crate) fn meet(facts: &Facts<'_>, other: &Replica, has_called: bool) -> Enco
     let has_state = other.exists()
         && other.last_index >= incarnation.first_index()
         && (other.has_leader || is_whole);
-    if has_state {
+    if has_state && may_yield {
         Encounter::SetAside(incarnation)
+    } else if !may_yield && serves_alone(own, other) {
+        Encounter::Contest
     } else if facts.disk.is_intact {
         Encounter::Fence
     } else {
@@ -304,14 +330,19 @@ pub(crate) enum Fate {
 /// history, so only a replica of that history is known to have nothing that its group needs.
 pub(crate) fn fate_of_removed(facts: &Facts<'_>, removed_in: Incarnation) -> Fate {
     let disk = &facts.disk;
+    let is_left_behind = Incarnation::of(disk.term) < removed_in;
+    let may_conflict = (disk.is_forked || is_left_behind && disk.is_member) && !disk.is_expendable;
     if !disk.is_intact && !facts.cluster.knows_assignments {
         // The records that it has lost may have added it back.
         Fate::Wait
     } else if !facts.policy.takes_census {
         Fate::Erase
-    } else if disk.owes_review {
+    } else if disk.owes_review || facts.cluster.is_meta_forked {
         Fate::Wait
-    } else if disk.went_back || Incarnation::of(disk.term) < removed_in {
+    } else if may_conflict && disk.has_records && !facts.policy.in_memory {
+        // Its census decides whether it yields.
+        Fate::Wait
+    } else if disk.went_back || is_left_behind {
         Fate::SetAside
     } else {
         Fate::Erase

@@ -80,6 +80,16 @@ pub(crate) struct Disk<'a> {
     pub(crate) is_forked: bool,
     /// Whether it is forked, or an earlier state of itself.
     pub(crate) went_back: bool,
+    /// Whether it was intact until it learned, in this run, that restored servers went on without it.
+    pub(crate) is_bypassed: bool,
+    /// Whether an operator has declared its restore.
+    pub(crate) is_declared: bool,
+    /// Whether it may be set aside without further consent.
+    pub(crate) is_expendable: bool,
+    /// Whether a client may have written to its log since it opened.
+    pub(crate) has_new_writes: bool,
+    /// Whether its log names it as a member.
+    pub(crate) is_member: bool,
     /// Whether it has yet to respond to a rollback that its server knows of.
     pub(crate) owes_review: bool,
     /// Whether a snapshot has yet to replace a corrupt record.
@@ -134,6 +144,8 @@ pub(crate) struct Findings<'a> {
     pub(crate) is_deserted: bool,
     /// Whether an operator has agreed to a rescue from this replica.
     pub(crate) has_consent: bool,
+    /// Whether an operator has chosen this replica as the survivor, whatever the others have.
+    pub(crate) is_chosen: bool,
     pub(crate) timers: &'a Timers,
 }
 
@@ -181,6 +193,7 @@ impl<'a> Facts<'a> {
             target: self.assignment.map(|it| it.target),
             meta_members: &self.cluster.meta_members,
             in_memory: self.policy.in_memory,
+            was_declared: self.cluster.was_declared,
             led: self.assignment.and_then(|it| it.led),
         }
     }

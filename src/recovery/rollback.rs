@@ -3,8 +3,8 @@
 //! A restored server can have voted and acknowledged only towards its *partners*: the peers that it
 //! heard before any told it of the rollback.
 
+use super::Facts;
 use super::facts::Disk;
-use super::{Facts, Incarnation};
 use crate::ids::{PeerId, Term};
 use crate::internal::cluster_facts::Rollback;
 use crate::wire::control::generation::Origin;
@@ -43,6 +43,14 @@ pub(crate) fn after_rollback(
     } else {
         (disk.has_records && may_be_bypassed(facts, leadership, rollback)).then_some(Taint::Forked)
     }
+}
+
+/// Whether a replica on a restored disk has acknowledged no client's write since the restore.
+pub(crate) fn is_unused(facts: &Facts<'_>, rollback: &Rollback) -> bool {
+    let disk = &facts.disk;
+    let is_partner = |peer| rollback.partners.contains(peer);
+    let may_have_committed = disk.is_alone || disk.others_ever.iter().any(is_partner);
+    !may_have_committed || rollback.is_first_run && !disk.has_new_writes
 }
 
 /// Whether a replica that [`after_rollback`] leaves intact must first learn its current assignment. It
@@ -93,18 +101,14 @@ fn after_own_rollback(
     if rollback.origin == Origin::RolledBack || !has_quorum(facts, rollback) {
         return Some(Taint::RolledBack);
     }
-    let is_minority = is_minority(facts, rollback);
-    if is_minority && Incarnation::of(disk.term) > Incarnation::default() {
-        // Copies may have been rescued beside a live majority.
-        return Some(Taint::Forked);
-    }
     // What it has helped to commit since the rollback must stay.
-    let is_unused = rollback.is_of_this_run && leadership == Leadership::NoneYet;
-    if is_unused {
+    let has_had_no_leader = rollback.is_of_this_run && leadership == Leadership::NoneYet;
+    if has_had_no_leader {
         return Some(Taint::RolledBack);
     }
     // The group has grown or moved since, so it has a quorum without these servers.
-    let assignment = facts.assignment.filter(|_| is_minority && facts.cluster.knows_assignments);
+    let is_informed = is_minority(facts, rollback) && facts.cluster.knows_assignments;
+    let assignment = facts.assignment.filter(|_| is_informed);
     let is_outnumbered =
         assignment.is_some_and(|it| !is_majority_of(it.target, |at| rollback.involves(at)));
     is_outnumbered.then_some(Taint::Forked)

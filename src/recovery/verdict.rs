@@ -19,6 +19,8 @@ pub(crate) struct View<'a> {
     /// The members of the meta group; empty if they are unknown.
     pub(crate) meta_members: &'a [PeerId],
     pub(crate) in_memory: bool,
+    /// Whether the local server has started from a declared restore.
+    pub(crate) was_declared: bool,
     /// The last term in which the local replica is known to have led.
     pub(crate) led: Option<Term>,
 }
@@ -32,6 +34,8 @@ pub(crate) enum Remedy {
     Alone,
     /// The survivor starts a new incarnation, because no operator could do better.
     Continue,
+    /// The survivor starts a new incarnation, because an operator has declared the restore.
+    Restore,
 }
 
 /// The result for a group in which no replica knows a leader or is busy.
@@ -115,15 +119,22 @@ impl View<'_> {
         named.chain(self.servers).copied().chain([self.me]).collect()
     }
 
-    /// Whether a forked replica comes from a rescue in whose place the intact ones have had another.
-    fn is_of_abandoned_rescue(&self, replica: &Replica) -> bool {
-        let is_live = |(_, it): (_, &Replica)| {
-            it.condition == Condition::Intact
-                && it.has_records()
-                && it.takes_part
-                && Incarnation::of(it.last_term).rivals(Incarnation::of(replica.last_term))
+    /// Whether another member comes first whatever the ends of the two logs are.
+    fn is_outranked(&self, replica: &Replica) -> bool {
+        let (past, is_forked) = (replica.past(), replica.condition == Condition::Forked);
+        let outranks = |(peer, other): (PeerId, &Replica)| {
+            let is_intact = other.condition == Condition::Intact;
+            let is_unrestored = other.condition == Condition::Forked && !other.past().is_restored;
+            let is_whole_member = other.has_records()
+                && other.is_complete
+                && other.takes_part
+                && other.members.contains(&peer);
+            // The terms of a forked log say nothing about another history.
+            let is_preferred = is_intact && (is_forked || past.is_declared)
+                || is_unrestored && past.is_restored && (is_forked || past.is_declared);
+            is_whole_member && is_preferred
         };
-        replica.condition == Condition::Forked && self.existing().any(is_live)
+        self.existing().any(outranks)
     }
 
     /// The replica that has most. A log does not show the messages that a catchup has yet to fetch.
@@ -141,9 +152,15 @@ impl View<'_> {
             let is_as_long =
                 |other: &&Replica| it.is_term_assumed && other.last_index >= it.last_index;
             let terms = self.replicas.values().filter(is_as_long).map(|other| other.last_term);
-            let end = (terms.min().unwrap_or(it.last_term), it.last_index, !it.is_term_assumed);
+            let end = match it.past() {
+                // An election on restored disks has added a newer term, and nothing else.
+                past if it.is_displaced() && !past.is_declared && !it.is_term_assumed => {
+                    (past.written.term, past.written.index, true)
+                }
+                _ => (terms.min().unwrap_or(it.last_term), it.last_index, !it.is_term_assumed),
+            };
             // Among equals, the survivor of an interrupted rescue goes on.
-            let tie = (it.stream.map(|it| it.count), Incarnation::of(it.term));
+            let tie = (it.stream.map(|it| it.count), Incarnation::of(it.term), it.end());
             (stored, end, it.is_complete, it.condition == Condition::Intact, tie)
         };
         // An emptied member that was added at run time is named only in the logs of others.
@@ -154,7 +171,7 @@ impl View<'_> {
         };
         let eligible = || {
             self.existing().filter(|(peer, it)| {
-                (it.takes_part || is_named(peer, it)) && !self.is_of_abandoned_rescue(it)
+                (it.takes_part || is_named(peer, it)) && !self.is_outranked(it)
             })
         };
         // A state without its last records has existed once, unlike one with a gap.
@@ -257,6 +274,17 @@ impl View<'_> {
         self.existing().find(is_meant).filter(|_| self.target.is_none()).map(|(_, it)| it)
     }
 
+    /// Whether a declared restore accounts for all that the replicas may have lost.
+    fn is_declared(&self, is_empty: bool) -> bool {
+        let is_accounted_for = |(_, replica): (_, &Replica)| {
+            let is_sound = replica.condition == Condition::Intact && replica.is_complete;
+            replica.past().is_declared || is_sound || replica.is_unused()
+        };
+        let has_mark = self.existing().any(|(_, replica)| replica.past().is_declared);
+        // The group may be newer than the snapshots of its servers.
+        has_mark && self.existing().all(is_accounted_for) || is_empty && self.was_declared
+    }
+
     /// Returns `None` if the group has a leader, or a replica's state is about to change.
     pub(crate) fn judge(&self) -> Option<Verdict> {
         if self.replicas.values().any(|it| it.has_leader || it.condition == Condition::Busy) {
@@ -298,17 +326,14 @@ impl View<'_> {
         }
         let may_elect =
             (has_quorum || candidate.is_some()) && (holders > 1 || self.existing().any(can_lead));
-        let is_undamaged = |(_, it): (_, &Replica)| {
-            it.is_complete && (it.is_displaced() || it.condition == Condition::Intact)
-        };
         let remedy = match () {
             () if !is_complete => None,
             () if may_elect => candidate,
-            () if self.in_memory || is_empty => Some(Remedy::Continue),
-            // The operator chose these disks, and the survivor has most of what any of them has.
-            () if is_restored && self.existing().all(is_undamaged) => Some(Remedy::Continue),
+            () if self.in_memory => Some(Remedy::Continue),
+            () if self.is_declared(is_empty) => Some(Remedy::Restore),
+            () if is_empty => Some(Remedy::Continue),
             () if let Some(only) = self.restored_beside_learner() => {
-                only.is_complete.then_some(Remedy::Continue)
+                (only.is_complete && only.past().is_expendable).then_some(Remedy::Continue)
             }
             () => (self.target.is_none() && self.is_alone(self.me)).then_some(Remedy::Alone),
         };
@@ -350,6 +375,7 @@ mod tests {
             servers: &peers,
             target,
             in_memory,
+            was_declared: false,
             led: None,
             meta_members: &[],
         };
@@ -395,6 +421,7 @@ mod tests {
             servers,
             target: None,
             in_memory: false,
+            was_declared: false,
             led: None,
             meta_members: &[],
         };
@@ -482,6 +509,7 @@ mod tests {
                 servers,
                 target: None,
                 in_memory: false,
+                was_declared: false,
                 led: None,
                 meta_members: &[],
             };

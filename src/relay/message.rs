@@ -13,6 +13,7 @@ use crate::event::Task;
 use crate::groups::Groups;
 use crate::groups::control::NO_GROUP;
 use crate::ids::{GroupName, PeerId};
+use crate::outbox::Outbox;
 use crate::subject::Subject;
 
 /// An upper limit on the bytes that the subject and a transport add to a message.
@@ -72,9 +73,9 @@ pub(super) fn size(value: &impl Serialize) -> usize {
 }
 
 impl Post {
-    pub(super) fn start(groups: &mut Groups) -> Self {
-        groups.out.subscribe(NO_GROUP, subject(groups.me));
-        Self { subject: subject(groups.me), inbox: VecDeque::new() }
+    pub(super) fn start(out: &mut Outbox, me: PeerId) -> Self {
+        out.subscribe(NO_GROUP, subject(me));
+        Self { subject: subject(me), inbox: VecDeque::new() }
     }
 
     /// Returns false if the message is too large.

@@ -38,7 +38,8 @@ impl Relay {
     pub(crate) fn start(groups: &mut Groups) -> Self {
         // A node may restart with the same seed.
         let run = groups.random.bits() ^ groups.now.as_nanos();
-        Self { post: Post::start(groups), caller: Caller::new(run), callee: Callee::new(run) }
+        let post = Post::start(&mut groups.out, groups.me);
+        Self { post, caller: Caller::new(run), callee: Callee::new(run) }
     }
 
     pub(crate) fn begin(&mut self, groups: &mut Groups, id: RequestId, to: Address, task: Task) {

@@ -62,6 +62,7 @@ mod state;
 pub(crate) mod store;
 #[cfg(test)]
 mod tests;
+pub(crate) mod trail;
 mod transform;
 pub(crate) mod turn;
 

@@ -130,6 +130,11 @@ impl Stream {
         Position { index: self.contents.applied.index, term: self.contents.applied.term }
     }
 
+    /// Tells the readers whether the group's last rescue has chosen one of several histories.
+    pub(crate) const fn set_replaced_history(&mut self, has_replaced: bool) {
+        self.contents.index.set_replaced_history(has_replaced);
+    }
+
     /// The last record that is at least partly applied.
     pub(crate) fn begun(&self) -> Index {
         self.contents.applied.index.plus(u64::from(self.contents.applied.entries > 0))

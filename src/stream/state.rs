@@ -221,7 +221,8 @@ impl Stream {
             last_seq: index.last().get(),
             last_ts: time(self.contents.last_time),
             num_subjects: index.subjects() as i64,
-            num_deleted: i64::try_from(index.deleted()).unwrap_or(i64::MAX),
+            // A client on a 32-bit machine cannot read a larger number.
+            num_deleted: i32::try_from(index.deleted_for_clients()).unwrap_or(i32::MAX).into(),
             ..StreamInfoState::default()
         }
     }

@@ -144,6 +144,7 @@ pub use meta::raft_group::{LetGo, RaftGroup};
 pub(crate) use meta::snapshot::MetaSnapshotWriter;
 pub use meta::snapshot::{MetaSnapshot, MetaStream};
 pub use op::Op;
+pub(crate) use raft::append_entry::has_normal_entry;
 pub use raft::append_entry::{
     AppendEntry, AppendEntryBuilder, Entries, EntriesIter, Entry, EntryKind,
 };

@@ -368,7 +368,10 @@ fn a_source_copies_exactly_the_new_messages_of_a_restored_origin() {
         servers.wait(5 * SECOND);
         // The copy now has a position in the restored origin, which another restore replaces.
         ok(servers.js("STREAM.DELETE.S", "{}"));
-        ok(restore(&mut servers, &first.0, &first.1));
+        let subject = begin_restore(&mut servers, &first.0);
+        // The source asks the origin while that is still empty.
+        servers.wait(3 * SECOND);
+        ok(upload(&mut servers, &subject, &first.1).expect("a response"));
         servers.js_publish("s.a", "newer");
         servers.wait(5 * SECOND);
         let payload = |entry| match entry {

@@ -1,6 +1,7 @@
 //! Groups that have lost replicas: those that go on by themselves, and those that need a rescue.
 
 mod consent;
+mod readers;
 
 use jetwake::command::{Command, LogChange};
 use jetwake::event::{Event, Impairment, Loss, RecoveryStatus, Request, TermAndVote};
@@ -67,6 +68,16 @@ pub(crate) fn rescue(
 ) -> Value {
     servers.wait(Duration::from_secs(30));
     servers.call((at, META), Request::Rescue { confirm, group: group.map(String::from) })
+}
+
+/// Confirms every conflict for the serving history. The meta group's may hide others.
+fn confirm_all(servers: &mut Servers, at: usize) {
+    for _ in 0..4 {
+        if names(&rescue(servers, at, true, None)).is_empty() {
+            return;
+        }
+    }
+    panic!("the conflicts do not end");
 }
 
 pub(crate) fn names(list: &Value) -> Vec<&str> {

@@ -84,6 +84,12 @@ pub(crate) struct Rig {
     pub(crate) elected: BTreeSet<usize>,
     /// The number of messages in each assigned replica that was set aside.
     pub(crate) set_aside: Vec<usize>,
+    /// The number of messages in each replica that was cut.
+    pub(crate) cut: Vec<usize>,
+    /// The writes to the assigned groups on each server, if a test records them.
+    pub(crate) journal: Option<Vec<(usize, GroupName, Command)>>,
+    /// The number of reports that a reader has gone back.
+    pub(crate) went_back: usize,
     /// The responses to resets of consumers that have reached each server.
     pub(crate) reset_responses: Vec<(usize, Event)>,
     /// A server whose messages of the meta group are delayed, and those messages.
@@ -120,6 +126,12 @@ impl Hooks for Rig {
         }
         if let Command::OpenGroup { name, .. } | Command::EraseGroup(name) = &command {
             assert!(!servers.groups[at].open.values().any(|open| open == name), "{name} is open");
+        }
+        if let Command::Write { group, .. } | Command::Store { group, .. } = &command
+            && servers.journal.is_some()
+            && let Some(name) = servers.groups[at].open.get(group).cloned()
+        {
+            servers.journal.get_or_insert_default().push((at, name, command.clone()));
         }
         match &command {
             Command::Load { id, group, .. } if servers.unreadable == Some(at) && *group != META => {
@@ -158,6 +170,10 @@ impl Hooks for Rig {
                 let name = servers.groups[at].open.get(group);
                 let count = name.and_then(|it| Some(servers.disk(at).store(it)?.messages.len()));
                 servers.set_aside.extend(count);
+            }
+            Command::CutStream { name, .. } => {
+                let count = servers.disk(at).store(name).map(|store| store.messages.len());
+                servers.cut.extend(count);
             }
             Command::Store {
                 change: change @ (StoreChange::Erase(_) | StoreChange::EraseRanges(_)),
@@ -239,6 +255,7 @@ impl Rig {
                 _ = self.groups[at].roles.insert(group, *role)
             }
             (Some(META), Report::SnapshotRefused(_)) => self.refused_snapshots += 1,
+            (_, Report::WentBack { .. }) => self.went_back += 1,
             (_, Report::Differs { .. }) => panic!("{group:?}: {report:?}"),
             // A removed member may respond once more.
             (_, Report::StoodAside(_) | Report::Refused { .. })

@@ -6,8 +6,10 @@
 //!
 //! `JETWAKE_CRASHES=5` runs all sizes with all crashes. `JETWAKE_CASE=IRA` prints one case's reports.
 
+mod conflicts;
 mod copies;
 mod damage;
+mod declared;
 mod forks;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -507,14 +509,13 @@ fn play(servers: &mut Servers, case: &[Disk]) -> Result<(), String> {
     if servers.has_rescued && !has_witness {
         // The rescue of a restored disk looks like that of a copy, so the operator may have to choose.
         (0..20).for_each(|_| servers.tick());
-        if servers
-            .healths()
-            .iter()
-            .any(|it| it.to_string().contains("to keep this data, stop them"))
+        let end = |at: &usize| {
+            let group = servers.stream(*at).and_then(|group| servers.node(*at).status(group));
+            group.map(|status| status.last.index)
+        };
+        if let Some(rescued) = (0..case.len()).max_by_key(end).filter(|at| !servers.is_healthy(*at))
         {
-            absent().for_each(|at| servers.stop(at));
-            servers.serve()?;
-            absent().for_each(|at| servers.start(at));
+            servers.keep(rescued);
         }
     }
     servers.serve()?;

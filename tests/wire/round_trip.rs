@@ -68,6 +68,8 @@ fn consumer_op() -> impl Strategy<Value = ConsumerOp> {
         (sequence(), signed())
             .prop_map(|(stream, timestamp)| ConsumerOp::Unreserve { stream, timestamp }),
         (sequence(), any::<u64>()).prop_map(|(stream, key)| ConsumerOp::KeepKey { stream, key }),
+        (sequence(), any::<i64>())
+            .prop_map(|(stream, timestamp)| ConsumerOp::Passed { stream, timestamp }),
         data(80).prop_map(|reply| ConsumerOp::AddPendingRequest { reply }),
         data(80).prop_map(|reply| ConsumerOp::RemovePendingRequest { reply }),
         (sequence(), data(80))

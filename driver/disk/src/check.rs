@@ -137,14 +137,14 @@ pub fn check_encrypted(
 }
 
 /// A locked directory as a start would find it.
-struct Inspection {
-    key: Option<DataKey>,
-    volume: Arc<dyn Volume>,
-    restored: Restored,
+pub(crate) struct Inspection {
+    pub(crate) key: Option<DataKey>,
+    pub(crate) volume: Arc<dyn Volume>,
+    pub(crate) restored: Restored,
 }
 
 impl Inspection {
-    fn of(dir: &Path, encryption: Option<&Encryption>) -> Result<Self, DiskError> {
+    pub(crate) fn of(dir: &Path, encryption: Option<&Encryption>) -> Result<Self, DiskError> {
         let key = DataKey::unlock(dir, encryption)?;
         let cipher = key.as_ref().map(DataKey::cipher);
         let volume = Arc::new(ReadOnly(Directory(dir.join(SEGMENTS), cipher)));

@@ -34,18 +34,22 @@ pub(super) enum Format {
     FourthEncrypted,
     Fifth,
     FifthEncrypted,
+    Sixth,
+    SixthEncrypted,
     Plain,
     Encrypted,
 }
 
 impl Format {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 10] = [
         Self::Legacy,
         Self::Third,
         Self::Fourth,
         Self::FourthEncrypted,
         Self::Fifth,
         Self::FifthEncrypted,
+        Self::Sixth,
+        Self::SixthEncrypted,
         Self::Plain,
         Self::Encrypted,
     ];
@@ -58,13 +62,18 @@ impl Format {
             Self::FourthEncrypted => "jetwake disk 4 encrypted\n",
             Self::Fifth => "jetwake disk 5\n",
             Self::FifthEncrypted => "jetwake disk 5 encrypted\n",
-            Self::Plain => "jetwake disk 6\n",
-            Self::Encrypted => "jetwake disk 6 encrypted\n",
+            Self::Sixth => "jetwake disk 6\n",
+            Self::SixthEncrypted => "jetwake disk 6 encrypted\n",
+            Self::Plain => "jetwake disk 7\n",
+            Self::Encrypted => "jetwake disk 7 encrypted\n",
         }
     }
 
     pub(super) const fn is_encrypted(self) -> bool {
-        matches!(self, Self::FourthEncrypted | Self::FifthEncrypted | Self::Encrypted)
+        matches!(
+            self,
+            Self::FourthEncrypted | Self::FifthEncrypted | Self::SixthEncrypted | Self::Encrypted
+        )
     }
 }
 

@@ -10,6 +10,7 @@ mod bypass;
 mod changes;
 mod compaction;
 mod compression;
+mod cut;
 mod erasure;
 mod indexing;
 mod reads;
@@ -253,6 +254,7 @@ impl Engine {
             }
             Command::Page { group, operation } => self.page(group, operation),
             Command::SetAside(group) => self.set_aside(group),
+            Command::CutStream { name, after } => self.cut_stream(&name, after),
             Command::SetAsideIfWritten { name, since } => self.set_aside_if_written(&name, since),
             Command::SetAsideUnassigned { assigned } => self.set_aside_unassigned(&assigned),
             Command::Reopen(group) => self.reopen(group),
@@ -351,6 +353,29 @@ impl Engine {
         }
     }
 
+    /// Marks every replica that is not set aside, and returns their number.
+    pub(crate) fn declare_restore(
+        &mut self,
+        declaration: jetwake::DeclaredRestore,
+    ) -> Result<usize, Failure> {
+        let in_use = self.state.groups.iter().filter(|(_, group)| !group.is_set_aside());
+        let replicas: Vec<_> = in_use
+            .map(|(number, group)| (*number, group.recovery.clone(), group.findings.clone()))
+            .collect();
+        let count = replicas.len();
+        for (number, status, findings) in replicas {
+            self.apply(number, Change::Recovery(declaration.status(status.unwrap_or_default())))?;
+            // A new status counts as the node's reaction to these, and the node has yet to see them.
+            for found in findings
+                .into_iter()
+                .filter(|found| !matches!(found, jetwake::event::Damaged::Store(_)))
+            {
+                self.apply(number, Change::Found(found))?;
+            }
+        }
+        Ok(count)
+    }
+
     /// Renames a group, and opens an empty one in its place.
     fn set_aside(&mut self, id: GroupId) {
         self.commit();
@@ -362,11 +387,16 @@ impl Engine {
         (self.out.jobs)(Job::Report(Box::new(Event::Opened { group: id, disk })));
     }
 
+    /// An unused name for a copy of a group.
+    fn aside_name(&self, name: &GroupName) -> String {
+        let mut names = (1_u64..).map(|count| format!("{name}{ASIDE}{count}"));
+        names.find(|aside| !self.numbers.contains_key(aside)).unwrap_or_default()
+    }
+
     /// Gives a group an unused name, or erases it if it has no data.
     fn move_aside(&mut self, number: u64, name: &GroupName) {
-        let mut names = (1_u64..).map(|count| format!("{name}{ASIDE}{count}"));
-        let unused = names.find(|aside| !self.numbers.contains_key(aside));
-        match unused.filter(|_| self.state.groups[&number].extents().next().is_some()) {
+        let has_data = self.state.groups[&number].extents().next().is_some();
+        match has_data.then(|| self.aside_name(name)) {
             Some(aside) => {
                 self.numbers.remove(name.as_str());
                 self.numbers.insert(aside.clone(), number);

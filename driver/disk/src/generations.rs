@@ -66,7 +66,7 @@ impl GenerationsFile {
         Ok((file, record))
     }
 
-    fn store(&mut self, record: &[u8]) -> io::Result<()> {
+    pub(crate) fn store(&mut self, record: &[u8]) -> io::Result<()> {
         let number = self.number.map_or(0, |it| it + 1);
         let length = (record.len() as u32).to_le_bytes();
         let covered = [&number.to_le_bytes()[..], &length, record].concat();

@@ -33,6 +33,7 @@ mod compat;
 #[cfg(test)]
 mod crash_tests;
 mod data_dir;
+mod declare;
 mod engine;
 mod failure;
 mod files;
@@ -84,6 +85,7 @@ use self::chore::{Chores, Task};
 use self::data_dir::DataDir;
 #[doc(hidden)]
 pub use self::data_dir::owner;
+pub use self::declare::declare_restore;
 use self::engine::{Bypass, Engine, FsyncHook, Outputs, Sizes};
 use self::failure::damage;
 pub use self::failure::is_full;
@@ -450,7 +452,7 @@ impl Disk {
     /// Queues a disk command without blocking. Its result arrives through `report`.
     ///
     /// Besides the log and store commands, these are `OpenGroup`, `CloseGroup`, `EraseGroup`,
-    /// `SetAside`, `SetAsideIfWritten`, `SetAsideUnassigned`, `ListCopies`, `Reinstate`, `Reopen` and `Page`.
+    /// `SetAside`, `CutStream`, `SetAsideIfWritten`, `SetAsideUnassigned`, `ListCopies`, `Reinstate`, `Reopen` and `Page`.
     /// Returns the command if it is not a disk command.
     pub fn perform(&self, command: Command) -> Option<Command> {
         let other = self.queue(command);
@@ -506,6 +508,7 @@ impl Disk {
             | Command::ListCopies
             | Command::Reinstate(_)
             | Command::Reopen(_)
+            | Command::CutStream { .. }
             | Command::SetAsideIfWritten { .. }
             | Command::SetAsideUnassigned { .. }
             | Command::Page { .. } => {

@@ -295,7 +295,7 @@ impl Reader {
         mut next: Option<u64>,
     ) -> Result<Event, Failure> {
         let mut messages = Vec::new();
-        for source in blocks {
+        for (at, source) in blocks.iter().enumerate() {
             let block = &source.block;
             let stop = match !messages.is_empty() && messages.len() >= wanted.messages {
                 true => Ok(Some(block.first())),
@@ -307,9 +307,7 @@ impl Reader {
                 // Return the valid messages. The read that starts at this block reports the loss.
                 Err(Failure::Damaged(_)) if !messages.is_empty() => next = Some(block.first()),
                 Err(Failure::Damaged(damage)) => {
-                    let (first, last) = (Sequence::new(block.first()), Sequence::new(block.last()));
-                    let count = (block.count > 0).then(|| block.live_from(0));
-                    let lost = LostMessages { first, last, count, damage };
+                    let lost = self.lost_run(group, block, &blocks[at + 1..], damage);
                     return Ok(Event::MessagesLost { load, lost });
                 }
                 Err(failure) => return Err(failure),
@@ -317,6 +315,30 @@ impl Reader {
             break;
         }
         Ok(Event::Read { load, messages, next: next.map(Sequence::new) })
+    }
+
+    /// Describes a damaged block together with the damaged ones that follow it, so that one request can
+    /// repair them all.
+    fn lost_run(
+        &mut self,
+        group: &str,
+        first: &Block,
+        later: &[BlockSource],
+        damage: Damage,
+    ) -> LostMessages {
+        let count_of = |block: &Block| (block.count > 0).then(|| block.live_from(0));
+        let (mut last, mut count) = (first, count_of(first));
+        for source in later {
+            // Only a run with a known count can come from a replica that is behind.
+            let is_alike = count_of(&source.block).is_some() == count.is_some();
+            if !is_alike || !matches!(self.block(group, source), Err(Failure::Damaged(_))) {
+                break;
+            }
+            last = &source.block;
+            count = count.zip(count_of(last)).map(|(before, own)| before + own);
+        }
+        let (first, last) = (Sequence::new(first.first()), Sequence::new(last.last()));
+        LostMessages { first, last, count, damage }
     }
 
     /// Appends a block's wanted live messages to `out`, and takes their bytes from `wanted`. If a

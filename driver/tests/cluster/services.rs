@@ -389,6 +389,15 @@ async fn a_rescue_replaces_the_databases_of_former_members_and_repeats_no_index(
     assert!(index > lost && output == 2, "{output} at {index}, after {lost}");
     for number in [1, 2] {
         let former = servers.start(number, |builder| databases[number].add_to(builder)).await;
+        // It has 20 commits that the survivor lacks.
+        let list = Request::Rescue { confirm: false, group: None };
+        eventually("a conflict", async || {
+            let list = count.request(list.clone()).await.ok()?;
+            format!("{list:?}").contains("keep_may_lose").then_some(())
+        })
+        .await;
+        assert!(databases[number].lock().count >= 20);
+        count.request(rescue.clone()).await.unwrap();
         status(&count, |status| status.members.len() > number).await;
         assert_eq!(former.read(|it| it.lock().count).await, Ok(2));
     }

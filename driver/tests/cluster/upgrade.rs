@@ -66,7 +66,7 @@ fn a_rolling_upgrade_under_load_loses_no_message() {
             cluster.run(node);
             await_more(&cluster, node);
             let format = std::fs::read_to_string(cluster.dir(node).join("format")).unwrap();
-            assert_eq!(format, "jetwake disk 6\n");
+            assert_eq!(format, "jetwake disk 7\n");
         }
     });
     publisher.finish();
@@ -76,7 +76,7 @@ fn a_rolling_upgrade_under_load_loses_no_message() {
     cluster.program = std::env::var_os("JETWAKE_PREVIOUS");
     if cluster.program.is_some() {
         cluster.stop(0);
-        cluster.node(0).run().fails(1, "jetwake disk 6");
+        cluster.node(0).run().fails(1, "jetwake disk 7");
     }
 }
 

@@ -117,6 +117,29 @@ fn a_flipped_bit_in_a_message_is_named_and_repaired_and_harms_no_other_group() {
 }
 
 #[test]
+fn adjacent_damaged_blocks_are_reported_as_one_run() {
+    let dir = tempdir();
+    let mut rig = Rig::open(dir.path());
+    for sequence in 1..=6 {
+        let id = rig.ask_write(B, LogChange::TermAndVote(TermAndVote::default()));
+        rig.await_written(id);
+        rig.add(A, &[sequence], 9000);
+    }
+    rig.disk.close();
+    let file = segments(dir.path()).remove(0);
+    for sequence in 2..=5 {
+        let text = format!("message {sequence} message");
+        let bytes = fs::read(&file).unwrap();
+        flip(&file, bytes.windows(text.len()).position(|part| part == text.as_bytes()).unwrap());
+    }
+    let Event::MessagesLost { lost, .. } = Rig::open(dir.path()).ask_read(A, 2, 6, 100, u64::MAX)
+    else {
+        panic!("the damage is not reported")
+    };
+    assert_eq!((lost.first.get(), lost.last.get(), lost.count), (2, 5, Some(4)));
+}
+
+#[test]
 fn a_flipped_bit_in_a_record_fails_the_load_that_starts_there() {
     let dir = tempdir();
     let mut rig = Rig::open(dir.path());

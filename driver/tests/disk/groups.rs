@@ -5,10 +5,10 @@ use std::fs;
 use bytes::Bytes;
 use jetwake::command::{Command, LogChange};
 use jetwake::event::{Event, Opened, RecoveryStatus, TermAndVote};
-use jetwake::ids::{GroupId, GroupName, Index, Term};
+use jetwake::ids::{GroupId, GroupName, Index, Sequence, Term};
 use jetwake::wire::{AppendEntryBuilder, EntryKind, StorageType, StreamMessageView};
 
-use crate::rig::{A, Rig, copy, mark, record};
+use crate::rig::{A, Rig, copy, mark, names, record};
 use crate::support::{tempdir, tree};
 
 const C: GroupId = GroupId(7);
@@ -205,6 +205,21 @@ fn a_copy_that_was_set_aside_is_listed_and_replaces_only_an_empty_group() {
         rig.ask(Command::ListCopies);
         assert_eq!(rig.event(), Event::Copies(if is_empty { Vec::new() } else { copies }));
     }
+}
+
+#[test]
+fn a_cut_moves_the_last_messages_of_a_stream_to_a_copy() {
+    let mut rig = Rig::new();
+    [[1, 2, 3], [4, 5, 6], [7, 8, 9]].iter().for_each(|block| rig.add(A, block, 100));
+    rig.ask(Command::CloseGroup(A));
+    rig.ask(Command::CutStream { name: names().remove(0), after: Sequence::new(4) });
+    let mut rig = rig.reopen();
+    assert_eq!(rig.opened[0].store.unwrap().last.get(), 4);
+    rig.add(A, &[5], 100);
+    assert_eq!(rig.sequences(A, 100), [1, 2, 3, 4, 5]);
+    rig.ask(Command::ListCopies);
+    let Event::Copies(copies) = rig.event() else { panic!("no list") };
+    assert_eq!((copies.len(), copies[0].messages, copies[0].last.get()), (1, 5, 9));
 }
 
 #[test]

@@ -185,8 +185,31 @@ async fn parity_of_the_first_version_restores_a_sector_and_is_replaced() {
     is_protected_after_one_start(5).await;
 }
 
-/// `JETWAKE_WRITE_FORMAT_4` or `_5` names a release with that format, which then writes the fixture again.
-async fn is_protected_after_one_start(version: u8) {
+#[tokio::test]
+async fn a_directory_of_format_6_opens_whole() {
+    with_fixture(6).await.start(PROGRAM).await.finds_everything().await;
+}
+
+#[tokio::test]
+async fn a_declared_restore_keeps_a_single_servers_data_and_skips_sequences() {
+    let mut server = with_fixture(6).await;
+    let declare = |key: &[&str]| {
+        jetwake(&["declare-restore"]).arg(server.process.dir(0)).args(key).env("KEY", KEY).run()
+    };
+    declare(&[]).fails(1, "no key is set");
+    assert_contains(declare(server.key).succeeds(), "is marked as restored, with 4 replica(s)");
+    let client = server.start(PROGRAM).await;
+    let ack = eventually("an ack", async || client.0.request("A", "new".into()).await.ok()).await;
+    let ack: Value = serde_json::from_slice(&ack.payload).unwrap();
+    assert!(ack["seq"].as_u64() > Some(1 << 32), "{ack}");
+    let state = client.json("$JS.API.STREAM.INFO.A", "").await["state"].take();
+    assert_eq!((&state["messages"], &state["num_deleted"]), (&json!(MESSAGES + 1), &Value::Null));
+    assert_eq!(client.next().await.payload, payload(3));
+}
+
+/// A stopped server with a directory of an earlier format. `JETWAKE_WRITE_FORMAT_4`, `_5` or `_6` names a
+/// release with that format, which then writes the fixture again.
+async fn with_fixture(version: u8) -> Server {
     let archive = &format!("{}/tests/disk/format-{version}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     let mut server = Server::new(true);
     let dir = server.process.dir(0);
@@ -198,6 +221,12 @@ async fn is_protected_after_one_start(version: u8) {
         tar(&["-czf", archive, "--exclude=reserve.*", "."]);
     }
     tar(&["-xzf", archive]);
+    server
+}
+
+async fn is_protected_after_one_start(version: u8) {
+    let mut server = with_fixture(version).await;
+    let dir = server.process.dir(0);
     let format = || fs::read_to_string(dir.join("format")).unwrap();
     assert_contains(server.check(&[]).succeeds(), "no damage found");
     assert_eq!(format(), format!("jetwake disk {version} encrypted\n"));
@@ -207,7 +236,7 @@ async fn is_protected_after_one_start(version: u8) {
     }
     server.start(PROGRAM).await;
     server.process.kill(0);
-    assert_eq!(format(), "jetwake disk 6 encrypted\n");
+    assert_eq!(format(), "jetwake disk 7 encrypted\n");
     server.survives_each_bad_sector().await;
 }
 

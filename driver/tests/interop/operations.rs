@@ -90,6 +90,13 @@ impl Operator {
         wait_for("current replicas", || self.shell(0, "jetwake info --check").result());
     }
 
+    fn await_conflict(&mut self, index: usize) {
+        wait_for("the conflict", || {
+            let health = self.shell(index, "curl -sS $HTTP/healthz").printed();
+            ensure(health.contains("conflict") && self.log(index).contains("conflict"), health)
+        });
+    }
+
     /// Stores a message once, and returns its sequence.
     fn publish(&mut self, index: usize, text: &str) -> u64 {
         wait_for("an ack", || {
@@ -151,6 +158,8 @@ fn each_command_of_the_manual_cures_its_symptom() {
     it.shell(0, "nats stream edit ORDERS --replicas 2 --force").succeeds();
     it.shell(0, "nats consumer add ORDERS C --pull --defaults").succeeds();
     it.start(2);
+    it.await_conflict(2);
+    wait_for("the choices", || it.shell(1, "jetwake rescue --server $NATS_URL --confirm").result());
     it.await_health();
     it.shell(0, "nats stream edit ORDERS --replicas 3 --force").succeeds();
     let get = format!("jetwake get ORDERS --count 0 --format json --node {}", it.route(2));
@@ -167,8 +176,49 @@ fn each_command_of_the_manual_cures_its_symptom() {
     it.shell(2, "jetwake check $DIR --discard $GROUP").succeeds();
     assert!(!it.shell(2, "jetwake check $DIR --salvage $NEWDIR").succeeds().contains(&it.group));
     it.shell(2, "rm -r $DIR && mv $NEWDIR $DIR").succeeds();
+    assert_contains(it.shell(2, "jetwake declare-restore $DIR").succeeds(), "marked as restored");
     it.start(2);
     it.await_health();
     assert_eq!(json_lines(&it.shell(2, &get).succeeds()).len(), 3);
     assert_eq!(it.unused, BTreeSet::new());
+}
+
+#[test]
+fn an_operator_keeps_the_history_of_a_server_that_a_rescue_has_left_out() {
+    let Some(nats) = nats_tool() else { return };
+    let mut operator = Operator::new(nats);
+    operator.configure(3);
+    (0..3).for_each(|index| operator.start(index));
+    operator.await_health();
+    let add = "nats stream add ORDERS --subjects ORDERS --replicas 3 --defaults";
+    operator.shell(0, add).succeeds();
+    operator.publish(0, "common");
+    operator.await_health();
+    operator.stop(0);
+    operator.publish(1, "missed");
+    (1..3).for_each(|index| operator.stop(index));
+    operator.start(0);
+    let confirm = "jetwake rescue --server $NATS_URL --confirm";
+    wait_for("the rescue", || operator.shell(0, confirm).result());
+    operator.publish(0, "rescued");
+
+    operator.start(2);
+    operator.await_conflict(2);
+    operator.shell(2, "jetwake declare-restore $DIR").fails(1, "in use");
+    let list = operator.shell(0, "jetwake rescue --server $NATS_URL");
+    list.fails(1, "add --confirm, or --keep n3");
+    assert_contains(
+        list.printed(),
+        "stream ORDERS: conflict: n1 serves, and n3 has another history",
+    );
+    assert_contains(list.printed(), "only the history on n3 has, up to sequence 2");
+    operator
+        .shell(0, "jetwake rescue --server $NATS_URL --keep n1")
+        .fails(1, "no replica that waits");
+    operator.shell(0, "jetwake rescue --server $NATS_URL --keep n3").succeeds();
+    let get = "jetwake get ORDERS --count 0 --format payload";
+    wait_for("the chosen history", || {
+        let payloads = operator.shell(0, get).printed();
+        ensure(payloads == "common\nmissed\n", payloads)
+    });
 }

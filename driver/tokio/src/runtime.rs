@@ -414,6 +414,9 @@ impl<S: Storage> Runtime<S> {
             self.handle(now, correction);
         }
         self.learn_peers(now);
+        for peer in self.transport.refusing_peers() {
+            self.handle(now, Event::ConnectionRefused(peer));
+        }
         for event in events.drain(..) {
             self.handle_disk_event(now, event);
         }
@@ -591,6 +594,7 @@ impl<S: Storage> Runtime<S> {
                 | Command::ListCopies
                 | Command::Reinstate(_)
                 | Command::Reopen(_)
+                | Command::CutStream { .. }
                 | Command::SetAsideIfWritten { .. }
                 | Command::SetAsideUnassigned { .. }
                 | Command::Read { .. } => self.storage.perform(command),

@@ -316,6 +316,7 @@ impl<S: Storage> StorageServer<S> {
             resident_messages().or(setup.resident_messages).filter(|_| !in_memory);
         if let Backend::Disk(disk) = &mut disk {
             setup.generations = Some(disk.keep_generations()?);
+            setup.cuts_streams = true;
         }
         if let Backend::Own(own) = &mut disk {
             // Earlier releases sent no such commands, so a storage may not know them.

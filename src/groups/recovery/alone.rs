@@ -109,6 +109,12 @@ fn accept_loss(group: &mut Group, context: &mut Context<'_>, entry: Option<Entry
         Entry::EndBatch => Some(DeleteRange::new(Sequence::new(1), 1).to_bytes()),
     });
     inject_bug!(context.limits, SequencesReused, entry = entry.filter(|_| false));
+    inject_bug!(context.limits, EmptiedAfterRestore, {
+        let (stream, last) = (stream.config().name.clone(), stream.index().last());
+        let purge = crate::wire::StreamPurge { stream, last, ..Default::default() };
+        let is_restored = raft.recovery().went_back();
+        return raft.accept_loss(context, if is_restored { Some(purge.to_bytes()) } else { entry });
+    });
     raft.accept_loss(context, entry);
 }
 

@@ -4,11 +4,11 @@
 //! The census polls in rounds, and judges once every server that responds has repeated its state in
 //! a round that began after the last change of any.
 
-use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use alloc::{format, vec};
 
-use super::{describe, facts, send};
+use super::{Divergence, describe, describe_to, facts, send};
 use crate::canary::inject_bug;
 use crate::command::Report;
 use crate::context::Context;
@@ -73,6 +73,8 @@ pub(in crate::groups) struct Census {
     pub(super) needs_outsider: bool,
     /// The time until which an operator's consent to a rescue from this replica holds.
     consent_until: Time,
+    /// The same for an operator's choice of this replica, which also holds against a leader.
+    chosen_until: Time,
     /// The time at which a survivor may ask for the snapshot that renumbers its log.
     snapshot_at: Time,
 }
@@ -112,6 +114,7 @@ impl Census {
             is_deserted: false,
             needs_outsider: false,
             consent_until: Time::ZERO,
+            chosen_until: Time::ZERO,
             snapshot_at: Time::ZERO,
         }
     }
@@ -152,7 +155,7 @@ impl Census {
     pub(super) fn persists(&self, now: Time) -> bool {
         self.rejoins
             || self.has_marked_disk
-            || now < self.verify_until.max(self.consent_until)
+            || now < self.verify_until.max(self.consent_until).max(self.chosen_until)
             || self.stop_after.is_some()
     }
 
@@ -202,6 +205,12 @@ impl Census {
         (self.changed.round, self.next_round) = (self.round, context.now);
     }
 
+    /// Takes an operator's choice of this replica as the survivor.
+    pub(super) fn choose(&mut self, context: &Context<'_>) {
+        self.consent(context);
+        self.chosen_until = self.consent_until;
+    }
+
     /// Notes a response. Returns whether it is the newest to a poll of this census.
     pub(super) fn admit(&mut self, now: Time, peer: PeerId, nonce: u64) -> bool {
         let round = nonce.wrapping_sub(self.nonce);
@@ -239,6 +248,7 @@ impl Census {
             is_verifying: now < self.verify_until,
             is_deserted: self.is_deserted,
             has_consent: now < self.consent_until,
+            is_chosen: now < self.chosen_until,
             timers,
         }
     }
@@ -248,6 +258,7 @@ impl Census {
         let (now, timers) = (context.now, context.timers);
         if group.raft.leader().is_some() {
             self.consent_until = Time::ZERO;
+            self.chosen_until = Time::ZERO;
         }
         // An election would not reveal a rescue on an assigned server that the local log does not name.
         let mut assigned = group.wanted.iter().flat_map(|wanted| &wanted.assigned);
@@ -277,13 +288,18 @@ impl Census {
             return false;
         }
         self.refresh(group, context);
+        Divergence::review(self, group, context);
         let oldest = self.responses.values().map(|it| it.round).min().unwrap_or(self.round);
         if oldest > self.changed.round {
             self.conclude(group, context);
         }
-        let is_busy = self.round < self.changed.round + u64::from(QUICK_ROUNDS)
+        // The history that serves beside a conflict changes with each write.
+        let is_changing = self.round < self.changed.round + u64::from(QUICK_ROUNDS)
+            && group.divergence.as_ref().is_none_or(|parted| !parted.is_conflict());
+        let is_busy = is_changing
             || waits
-            || now < self.consent_until
+            || group.divergence.as_ref().is_some_and(|parted| parted.is_undecided())
+            || now < self.consent_until.max(self.chosen_until)
             || self.rejoins && now.since(self.changed.time) < timers.lost_quorum;
         let pause = if is_busy { quick } else { timers.lost_quorum / 5 };
         self.next_round = now + pause.max(MIN_PAUSE);
@@ -309,7 +325,7 @@ impl Census {
             self.changed = Moment { round: self.round, time: now };
         }
         // The group has lent this census, and so cannot tell that it rejoins.
-        let mut own = describe(group);
+        let mut own = describe_to(group, raft.me(), now, timers);
         own.takes_part |= self.rejoins && raft.last_index() > Index::ZERO;
         let me = raft.me();
         self.record(&mut group.raft.phase, now, me, own);
@@ -381,8 +397,8 @@ impl Census {
         match found_group(&self.facts(group, &context.pace.cluster), &found) {
             Some(Founding::ExistsOn(peer)) => {
                 let what = format!("empty, but {peer} has had records of the group");
-                let damage = Damage { file: Impairment::EMPTY_DISK.into(), offset: None, what };
-                group.raft.fence(context, LostState::Records, damage);
+                let damage = Damage::of_replica(Impairment::EMPTY_DISK, what);
+                group.raft.fence(context, LostState::Records, vec![damage]);
             }
             Some(Founding::New) => self.is_alone = true,
             None => {}
@@ -399,9 +415,11 @@ impl Census {
         };
         let damage = describe_loss(&facts, &found);
         group.is_outlived |= found.any(|it| it.is_outlived);
+        Divergence::note_rescue(group, &found);
         self.rejoins = false;
         self.consent_until = Time::ZERO;
-        group.raft.fence(context, LostState::Records, damage);
+        self.chosen_until = Time::ZERO;
+        group.raft.fence(context, LostState::Records, vec![damage]);
         group.raft.begin_rescue(context, incarnation, plan.is_lossless);
         // Damage that no read has found yet must show before the other copies are set aside.
         if !group.in_memory && self.donors().iter().any(|it| it.last > Sequence::ZERO) {

@@ -1,17 +1,19 @@
 //! Gathers the facts on which recovery decides. Nothing here changes a group.
 
 use super::{Census, rejoins};
-use crate::event::Opened;
+use crate::event::{Impairment, Opened};
 use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
-use crate::ids::Index;
+use crate::ids::{Index, PeerId};
 use crate::internal::cluster_facts::ClusterFacts;
+use crate::limits::Timers;
+use crate::raft::Health;
 use crate::recovery::alone::{Remains, Store};
 use crate::recovery::facts::{Assignment, Disk, Vacancy};
 use crate::recovery::{Facts, Incarnation, Kind};
-use crate::time::Duration;
+use crate::time::{Duration, Time};
 use crate::wire::StorageType;
-use crate::wire::control::recovery::{Condition, Messages, Replica};
+use crate::wire::control::recovery::{Condition, LogPoint, Messages, Provenance, Replica};
 
 /// The difference between two clocks that count as synchronized.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
@@ -34,6 +36,11 @@ pub(crate) fn facts<'a>(group: &'a Group, cluster: &'a ClusterFacts) -> Facts<'a
         is_intact: raft.is_intact(),
         is_forked: raft.recovery().is_forked(),
         went_back: raft.recovery().went_back(),
+        is_bypassed: group.divergence.as_ref().is_some_and(|parted| parted.is_bypassed()),
+        is_declared: raft.recovery().is_declared(),
+        is_expendable: raft.recovery().is_expendable(),
+        has_new_writes: raft.log().writes().has_new(),
+        is_member: raft.members().contains(&raft.me()),
         owes_review: group.reviewed < cluster.last_rollback(),
         is_corrupt: raft.corrupt_through.is_some(),
         term: raft.term(),
@@ -161,5 +168,48 @@ pub(super) fn describe(group: &Group) -> Replica {
     // The records that it has lost may have added it.
     replica.takes_part |=
         group.wanted.is_none() && !group.raft.is_intact() && replica.has_records();
+    replica.provenance = Some(provenance(group, &replica));
     replica
+}
+
+/// The state of a local replica, with what it can prove to `recipient`.
+pub(super) fn describe_to(group: &Group, recipient: PeerId, now: Time, timers: &Timers) -> Replica {
+    let mut replica = describe(group);
+    if let Some(past) = &mut replica.provenance {
+        past.has_served = takes_writes(group, now, timers);
+    }
+    if let Some(divergence) = &group.divergence {
+        divergence.state_in(&mut replica, recipient, now);
+    }
+    replica
+}
+
+/// Whether a replica has a live leader, and clients have written to it since it opened.
+pub(super) fn takes_writes(group: &Group, now: Time, timers: &Timers) -> bool {
+    matches!(group.health(now, timers), Health::Healthy | Health::Applying { .. })
+        && group.raft.log().writes().has_new()
+}
+
+fn provenance(group: &Group, replica: &Replica) -> Provenance {
+    let (log, recovery) = (group.raft.log(), group.raft.recovery());
+    let last_write = log.writes().last();
+    // A stream's first leader logs its configuration.
+    let has_no_message = replica.stream.is_some_and(|held| held.last == 0 && !held.catches_up)
+        && group.stream().is_some_and(|stream| stream.position().index >= last_write.index);
+    let written = if replica.last_index > log.last().index {
+        // The later records are unreadable, or only in the state machine.
+        LogPoint { term: replica.last_term, index: replica.last_index }
+    } else if has_no_message {
+        LogPoint::default()
+    } else {
+        last_write.into()
+    };
+    Provenance {
+        written,
+        leads: group.raft.leader() == Some(group.raft.me()),
+        is_restored: recovery.impairment().is_some_and(Impairment::is_of_restore),
+        is_declared: recovery.is_declared(),
+        is_expendable: recovery.is_expendable(),
+        ..Provenance::default()
+    }
 }

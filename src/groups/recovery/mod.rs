@@ -4,29 +4,35 @@
 //! `gather` adds its own facts. A stuck group waits for an operator's `rescue`, whose survivor goes on
 //! `alone`. The replicas that it has left behind are `set_aside`, and join again. `rollback` marks
 //! the replicas that a restored disk has made unreliable, and `copies` brings back one that was set aside.
-//! A `halted` replica is opened again, or rebuilt.
+//! A replica that may not be given up waits in a conflict, which `divergence` follows. A `halted` replica is opened again, or rebuilt.
 
 pub(super) mod alone;
 mod census;
 mod copies;
+mod cut;
+mod divergence;
 mod gather;
 mod halted;
+mod listing;
 mod rescue;
 pub(crate) mod rollback;
 mod set_aside;
 
 use alloc::boxed::Box;
-use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use alloc::{format, vec};
 
 pub(super) use self::census::{Census, STUCK};
 pub(super) use self::copies::Copies;
+pub(crate) use self::cut::cut_mirror;
+pub(super) use self::divergence::{CONFLICT, Divergence};
 pub(crate) use self::gather::facts;
-use self::gather::{describe, takes_part};
+use self::gather::{describe, describe_to, takes_part};
 pub(super) use self::halted::Halt;
-pub(crate) use self::rescue::{MAX_LISTED, MAX_OPEN, Tickets, assigned_name, server_name};
+pub(crate) use self::listing::{assigned_name, server_name};
+pub(crate) use self::rescue::{MAX_LISTED, MAX_OPEN, Tickets};
 pub(crate) use self::set_aside::Superseded;
 use super::Groups;
 use super::group::{Group, StateMachine};
@@ -43,9 +49,6 @@ use crate::wire::control::{Channel, Control, RecoveryMessage};
 
 const FORKED: &str = "the state machine may have applied records that the group has replaced: delete \
     its own data, if it has any, and restart this server";
-const STAND_OFF: &str = "other servers still run the group from before this replica's rescue: to keep \
-    their data, start this server with an empty directory; to keep this data, stop them and run \
-    `jetwake rescue`";
 
 pub(crate) fn send(out: &mut Outbox, me: PeerId, to: PeerId, step: Step) {
     out.push(Command::Send {
@@ -59,6 +62,19 @@ pub(crate) fn send(out: &mut Outbox, me: PeerId, to: PeerId, step: Step) {
 /// Whether a rescue has ended this server's membership in a configured group, and it asks to be added.
 pub(super) fn rejoins(group: &Group) -> bool {
     group.census.as_ref().is_some_and(|census| census.rejoins)
+}
+
+/// Whether clients must not read a replica: it is outside its group, or may be of another history.
+pub(crate) fn is_withheld(group: &Group) -> bool {
+    group.is_outside() || group.raft.recovery().is_forked()
+}
+
+/// Lets a stream's readers know whether they may have followed another history.
+pub(super) fn tell_readers(group: &mut Group) {
+    let has_replaced = Incarnation::of(group.raft.term()).has_replaced_history();
+    if let Some(stream) = group.stream_mut() {
+        stream.set_replaced_history(has_replaced);
+    }
 }
 
 /// The best survivor, if the group needs a rescue.
@@ -118,7 +134,9 @@ pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
     if group.raft.sightings.take_claim() || has_met_outsider {
         census(group, context).verify(context, None);
     }
-    if let Some(leader) = group.raft.sightings.take_leader() {
+    if let Some(leader) = group.raft.sightings.take_leader()
+        && Divergence::conflict(group) != Some(leader)
+    {
         census(group, context).verify(context, Some(leader));
     }
     if group.wanted.is_none() && group.routing.announce_at.is_none() && group.raft.was_left_out() {
@@ -234,7 +252,12 @@ pub(crate) fn receive(groups: &mut Groups, sender: PeerId, RecoveryMessage(step)
                 }
             });
         }
-        Step::Survey { .. } | Step::Stuck { .. } | Step::Confirm { .. } => {}
+        Step::Contest { group, term } => {
+            let Some(id) = find(groups, &group) else { return };
+            let by = server_name(groups, &sender);
+            groups.with(id, |group, context| Divergence::contested(group, context, by, term));
+        }
+        Step::Survey { .. } | Step::Stuck { .. } | Step::Confirm { .. } | Step::Keep { .. } => {}
     }
 }
 
@@ -270,7 +293,9 @@ fn answer_poll(groups: &mut Groups, sender: PeerId, poll: Poll) {
     let awaits_meta =
         poll.assigned && groups.meta.is_some() && !groups.pace.cluster.knows_assignments;
     let replica = match named(groups, &poll.group) {
-        Some(group) if !(awaits_meta && group.raft.is_opening()) => describe(group),
+        Some(group) if !(awaits_meta && group.raft.is_opening()) => {
+            describe_to(group, sender, groups.now, &groups.config.timers)
+        }
         _ if awaits_meta => Replica { condition: Condition::AwaitsMetaGroup, ..Replica::default() },
         _ => Replica { condition: Condition::NoReplica, ..Replica::default() },
     };
@@ -319,7 +344,13 @@ fn readmit(group: &mut Group, context: &mut Context<'_>, peer: PeerId) {
 fn take_state(groups: &mut Groups, id: GroupId, sender: PeerId, nonce: u64, replica: Replica) {
     let Some(group) = groups.slots.get_mut(id) else { return };
     let has_called = group.census.as_ref().is_some_and(|it| it.verifies(sender, groups.now));
-    let encounter = meet(&facts(group, &groups.pace.cluster), &replica, has_called);
+    let own = describe_to(group, groups.me, groups.now, &groups.config.timers);
+    let term = replica.term;
+    let encounter = meet(&facts(group, &groups.pace.cluster), &own, &replica, has_called);
+    let is_chosen = group
+        .census
+        .as_ref()
+        .is_some_and(|census| census.findings(groups.now, &groups.config.timers).is_chosen);
     let Group { raft, census: Some(census), .. } = group else { return };
     let is_named = replica.members.contains(&groups.me);
     census.was_named |= replica.has_records() && is_named;
@@ -334,6 +365,7 @@ fn take_state(groups: &mut Groups, id: GroupId, sender: PeerId, nonce: u64, repl
     census.record(&mut raft.phase, groups.now, sender, replica);
     match encounter {
         Encounter::Ignore => {}
+        Encounter::Halt | Encounter::SetAside(_) if is_chosen => {}
         Encounter::Apply => {
             if let Some(committed) = raft.committed_alone().or(committed) {
                 groups.with(id, |group, _| group.raft.learn_committed(committed));
@@ -341,20 +373,24 @@ fn take_state(groups: &mut Groups, id: GroupId, sender: PeerId, nonce: u64, repl
         }
         Encounter::Fence => {
             let what = format!("{sender} knows of a rescue without this replica");
-            let damage = Damage { file: "log".into(), offset: None, what };
-            groups.with(id, |group, context| group.raft.fence(context, LostState::Records, damage));
+            let found = vec![Damage::of_replica("log", what)];
+            groups.with(id, |group, context| {
+                Divergence::fence(group, context, LostState::Records, found)
+            });
         }
         Encounter::Halt => {
             groups.with(id, |group, context| group.raft.stop(context, FORKED.into()))
         }
-        Encounter::StandOff => {
-            let damage =
-                Damage { file: Impairment::FORKED.into(), offset: None, what: STAND_OFF.into() };
-            if !raft.recovery().found().contains(&damage) {
-                groups.with(id, |group, context| {
-                    group.raft.fence(context, LostState::Records, damage)
-                });
-            }
+        Encounter::Contest => {
+            let step = Step::Contest { group: raft.name().as_str().into(), term };
+            send(&mut groups.out, groups.me, sender, step);
+        }
+        Encounter::Fork => {
+            let what = format!("this server founded the group again, which {sender} already had");
+            let found = vec![Damage::of_replica(Impairment::FORKED, what)];
+            groups.with(id, |group, context| {
+                Divergence::fence(group, context, LostState::Everything, found)
+            });
         }
         Encounter::SetAside(incarnation) => Superseded::set_aside(groups, id, incarnation, None),
     }

@@ -1,4 +1,4 @@
-//! Lists the stuck groups for an operator, and passes the consent to their rescue on.
+//! Lists the stuck groups and the conflicts for an operator, and passes the consent on.
 //!
 //! Invariant: a consent covers only the groups and survivors that were listed for it. It names that
 //! list by a random ticket, so a late or repeated message rescues nothing else. The only exception is
@@ -6,21 +6,18 @@
 //! its last records are committed, and so cannot list the groups that they assign.
 
 use alloc::collections::VecDeque;
-use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::{Census, Copies};
-use crate::cluster::assignments::StreamKey;
-use crate::exchange::Listing;
+use super::listing::{conflict_entry, entry, is_meant, name_of};
+use super::{Copies, Divergence};
+use crate::exchange::{Choice, Listing};
 use crate::groups::Groups;
-use crate::groups::group::{Group, StateMachine};
-use crate::ids::{GroupId, PeerId};
+use crate::groups::group::Group;
+use crate::ids::{GroupId, Index};
 use crate::raft::Health;
-use crate::sorted::sort_by;
 use crate::time::Time;
-use crate::wire::ClientInfo;
-use crate::wire::control::recovery::{Condition, HaltedReplica, StuckGroup, StuckReplica};
+use crate::wire::control::recovery::{HaltedReplica, StuckGroup, StuckList};
 
 /// Maximum groups in a response, which must fit into one NATS message.
 pub(crate) const MAX_LISTED: usize = 500;
@@ -40,19 +37,37 @@ pub(crate) struct Tickets {
 struct Ticket {
     number: u64,
     until: Time,
-    groups: Vec<GroupId>,
+    listed: Listed,
     /// The name in the request.
     only: Option<String>,
     /// The number of groups that the node had opened.
     opened: u64,
 }
 
+/// The local replicas of the listed groups.
+#[derive(Debug, Default)]
+struct Listed {
+    /// The best survivors of stuck groups.
+    survivors: Vec<GroupId>,
+    /// The other replicas of stuck groups.
+    others: Vec<GroupId>,
+    /// The replicas in conflict with a history that serves.
+    conflicts: Vec<GroupId>,
+}
+
+fn push(list: &mut StuckList, entry: impl FnOnce() -> StuckGroup) {
+    match list.groups.len() < MAX_LISTED {
+        true => list.groups.push(entry()),
+        false => list.omitted += 1,
+    }
+}
+
 impl Tickets {
-    /// Lists the stuck groups of which this server has the best replica. An assigned group cannot be
-    /// rescued before the meta group, so `only` never excludes that.
+    /// Lists this server's conflicts, and the stuck groups of which it has the best replica. An assigned
+    /// group cannot be rescued before the meta group, so `only` never excludes that if it is stuck.
     pub(crate) fn list(groups: &mut Groups, Listing { ticket, only, list, .. }: &mut Listing) {
         list.copies.extend(Copies::list(groups));
-        let mut ids = Vec::new();
+        let mut listed = Listed::default();
         for group in groups.slots.iter() {
             let name = name_of(groups, group);
             let is_meant = is_meant(only.as_deref(), group, &name);
@@ -74,6 +89,13 @@ impl Tickets {
                 list.undecided += u64::from(is_failing);
                 continue;
             };
+            if let Some(leader) = Divergence::conflict(group) {
+                if is_meant {
+                    listed.conflicts.push(group.id);
+                    push(list, || conflict_entry(groups, group, census, name, leader));
+                }
+                continue;
+            }
             match super::survivor(group) {
                 None => {
                     list.undecided += u64::from(
@@ -81,14 +103,12 @@ impl Tickets {
                     )
                 }
                 Some(survivor) if survivor != groups.me => {
-                    list.waiting += u64::from(super::takes_part(group))
+                    list.waiting += u64::from(super::takes_part(group));
+                    listed.others.push(group.id);
                 }
                 Some(_) => {
-                    ids.push(group.id);
-                    match list.groups.len() < MAX_LISTED {
-                        true => list.groups.push(entry(groups, group, census, name)),
-                        false => list.omitted += 1,
-                    }
+                    listed.survivors.push(group.id);
+                    push(list, || entry(groups, group, census, name));
                 }
             }
         }
@@ -97,32 +117,33 @@ impl Tickets {
         groups.tickets.recent.push_front(Ticket {
             number: *ticket,
             until,
-            groups: ids,
+            listed,
             only: only.clone(),
             opened: groups.groups_opened,
         });
     }
 
-    /// Consents to the rescue of a list. Returns whether that has one of these groups.
-    pub(crate) fn confirm(groups: &mut Groups, number: u64, includes_meta: bool) -> bool {
+    /// Acts on an operator's choice for a list. Returns whether one of these replicas is a survivor.
+    pub(crate) fn confirm(
+        groups: &mut Groups,
+        number: u64,
+        choice: Choice,
+        includes_meta: bool,
+    ) -> bool {
         let is_valid = |it: &Ticket| it.number == number && groups.now < it.until;
         let tickets = &mut groups.tickets.recent;
         let Some(ticket) = tickets.iter().position(is_valid).and_then(|at| tickets.remove(at))
         else {
             return false;
         };
-        for &id in &ticket.groups {
-            groups.with(id, |group, context| {
-                if super::survivor(group).is_some() {
-                    super::census(group, context).consent(context);
-                }
-            });
-        }
-        let has_groups = !ticket.groups.is_empty();
+        let has_survivor = match choice {
+            Choice::Listed => ticket.listed.confirm(groups),
+            Choice::ThisServer => ticket.listed.keep(groups),
+        };
         if includes_meta {
             groups.tickets.of_meta = Some(ticket);
         }
-        has_groups
+        has_survivor
     }
 
     /// Extends a consent to the groups that the meta group's rescue has opened.
@@ -142,82 +163,41 @@ impl Tickets {
     }
 }
 
-/// Whether a request names a group, whose name for operators is `name`, or its stream.
-fn is_meant(only: Option<&str>, group: &Group, name: &str) -> bool {
-    only.is_none_or(|only| {
-        name.strip_prefix(only).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
-            || group.raft.name().as_str() == only
-    })
-}
-
-pub(crate) fn server_name(groups: &Groups, peer: &PeerId) -> String {
-    groups.peers.get(peer).cloned().unwrap_or_else(|| peer.to_string())
-}
-
-/// A group's name for operators: `.meta`, `[ACCOUNT/]STREAM[.CONSUMER]`, or a plain group's own.
-fn name_of(groups: &Groups, group: &Group) -> String {
-    let consumer = groups.assigned.consumer_of(group.id);
-    let Some(key) = consumer.map(|(key, _)| key).or(groups.assigned.stream_of(group.id)) else {
-        return match &group.machine {
-            StateMachine::Meta(_) => ".meta".into(),
-            StateMachine::Stream(stream) => stream.config().name.clone(),
-            _ => group.raft.name().to_string(),
-        };
-    };
-    assigned_name(key, consumer.map(|(_, name)| name))
-}
-
-pub(crate) fn assigned_name(key: &StreamKey, consumer: Option<&str>) -> String {
-    let stream = match key.account.as_str() {
-        ClientInfo::GLOBAL_ACCOUNT | crate::machine::ACCOUNT => key.name.clone(),
-        account => format!("{account}/{}", key.name),
-    };
-    consumer.map_or(stream.clone(), |name| format!("{stream}.{name}"))
-}
-
-fn entry(groups: &Groups, group: &Group, census: &Census, name: String) -> StuckGroup {
-    let facts = super::facts(group, &groups.pace.cluster);
-    let view = facts.view_of_members(&census.replicas);
-    let state = |peer| census.replicas.get(peer).cloned().unwrap_or_default();
-    let (own, servers) = (state(&groups.me), view.electorate());
-    let (last, sequence) = (own.last_index, own.stream.unwrap_or_default().last);
-    let (kind, mut may_lose) = match group.machine {
-        StateMachine::Stream(_) => {
-            ("stream", format!("messages after {sequence}, and recent deletions"))
+impl Listed {
+    /// Continues the stuck groups from their best survivors, and gives up the replicas in conflict.
+    fn confirm(&self, groups: &mut Groups) -> bool {
+        for &id in &self.survivors {
+            groups.with(id, |group, context| {
+                if super::survivor(group).is_some() {
+                    super::census(group, context).consent(context);
+                }
+            });
         }
-        StateMachine::Consumer(_) => {
-            ("consumer", format!("acks after record {last}; their messages are delivered again"))
+        for &id in &self.conflicts {
+            groups.with(id, |group, context| {
+                if Divergence::conflict(group).is_some() {
+                    Divergence::give_up(group, context);
+                }
+            });
         }
-        StateMachine::Meta(_) => (
-            "meta",
-            format!(
-                "changes to streams and consumers after record {last} (a stream whose creation is \
-                 missing goes out of service, and stays on disk)"
-            ),
-        ),
-        StateMachine::Plain(_) => ("plain", format!("entries after record {last}")),
-    };
-    if facts.knows_target() && view.has_everything(|_| false) {
-        may_lose = "nothing".into();
-    } else if !own.is_complete || own.condition == Condition::Impaired {
-        may_lose.push_str("; also what the survivor cannot read");
+        !self.survivors.is_empty()
     }
-    if census.rejoins && !own.is_complete {
-        may_lose.push_str("; `jetwake check` exports the older copy that it has set aside");
-    }
-    let replica = |peer| {
-        let it = state(peer);
-        StuckReplica {
-            server: server_name(groups, peer),
-            state: it.condition,
-            complete: it.is_complete,
-            last_index: it.last_index,
-            messages: it.stream.map(|it| it.count),
-            last_seq: it.stream.map(|it| it.last),
+
+    /// Continues each group from the local replica, unless that is empty.
+    fn keep(&self, groups: &mut Groups) -> bool {
+        let mut has_survivor = false;
+        for &id in self.survivors.iter().chain(&self.others).chain(&self.conflicts) {
+            groups.with(id, |group, context| {
+                let waits = super::survivor(group).or(Divergence::conflict(group)).is_some();
+                if waits
+                    && Divergence::can_be_kept(group)
+                    && super::describe(group).last_index > Index::ZERO
+                {
+                    super::census(group, context).choose(context);
+                    has_survivor = true;
+                }
+            });
         }
-    };
-    let mut replicas: Vec<_> = servers.iter().map(replica).collect();
-    sort_by(&mut replicas, |a, b| a.server.cmp(&b.server));
-    let (raft_group, survivor) = (group.raft.name().to_string(), groups.config.name.clone());
-    StuckGroup { name, raft_group, kind: kind.into(), survivor, may_lose, replicas }
+        has_survivor
+    }
 }

@@ -1,9 +1,9 @@
 //! Has each replica respond once to each rollback that its server learns of.
 
-use alloc::format;
 use alloc::vec::Vec;
+use alloc::{format, vec};
 
-use super::facts;
+use super::{Divergence, facts};
 use crate::canary::inject_bug;
 use crate::command::Command;
 use crate::context::Context;
@@ -13,8 +13,9 @@ use crate::groups::group::Group;
 use crate::ids::GroupName;
 use crate::internal::cluster_facts::{ClusterFacts, Rollback};
 use crate::raft::LostState;
+use crate::recovery::Facts;
 use crate::recovery::rollback::{
-    Leadership, Taint, after_rollback, needs_assignment, taints_unassigned,
+    Leadership, Taint, after_rollback, is_unused, needs_assignment, taints_unassigned,
 };
 
 /// The next rollback, if the replica is able to respond to one.
@@ -56,21 +57,39 @@ pub(in crate::groups) fn review(group: &mut Group, context: &mut Context<'_>) ->
     }
     group.reviewed = rollback.number;
     inject_bug!(context.limits, RollbackIgnored, { return true });
-    let file = match taint {
-        Some(Taint::RolledBack) => Impairment::ROLLED_BACK,
-        Some(Taint::Forked) => Impairment::FORKED,
-        None => return true,
+    let is_own = rollback.server == group.raft.me();
+    let Some(taint) = taint else {
+        if is_own && group.raft.is_intact() {
+            let is_known = rollback.is_first_run && rollback.is_of_known_branch;
+            Divergence::note_restore(group, is_known);
+        }
+        return true;
     };
-    let what = match rollback.server == group.raft.me() {
-        true => "a peer knows a later state of this disk, so it was restored or copied".into(),
-        false => format!("{} went on from an earlier state of its disk", rollback.server),
-    };
-    group.raft.fence(
-        context,
-        LostState::Everything,
-        Damage { file: file.into(), offset: None, what },
-    );
+    let found = findings(&facts(group, cluster), rollback, taint);
+    if is_own || !group.raft.recovery().is_forked() {
+        let is_bypassed = !is_own && group.raft.is_intact();
+        Divergence::set_bypassed(group, is_bypassed);
+    }
+    Divergence::fence(group, context, LostState::Everything, found);
     true
+}
+
+/// The marks that a replica stores for a rollback.
+fn findings(facts: &Facts<'_>, rollback: &Rollback, taint: Taint) -> Vec<Damage> {
+    if rollback.server != facts.me {
+        let what = format!("{} went on from an earlier state of its disk", rollback.server);
+        return vec![Damage::of_replica(Impairment::FORKED, what)];
+    }
+    let what = "a peer knows a later state of this disk, so it was restored or copied";
+    let mut found = vec![Damage::of_replica(Impairment::ROLLED_BACK, what)];
+    if taint == Taint::Forked {
+        found.push(Damage::of_replica(Impairment::FORKED, "this disk was restored or copied"));
+    }
+    if is_unused(facts, rollback) {
+        let what = "no client has written to this replica since then";
+        found.push(Damage::of_replica(Impairment::EXPENDABLE, what));
+    }
+    found
 }
 
 /// Responds for the replicas that the meta group does not assign here. A later assignment would

@@ -8,14 +8,14 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 
 use super::gather::{facts, vacancy};
-use super::{Copies, alone, census};
+use super::{Copies, Divergence, alone, census};
 use crate::cluster::assignments::Change;
 use crate::command::{Command, LogChange, Report, SnapshotRefusal};
 use crate::event::{AsideCopy, Damage, Impairment, Loss, Opened, RecoveryStatus, TermAndVote};
 use crate::exchange::ToCoordinator;
 use crate::groups::Groups;
 use crate::groups::group::{Group, NewGroup, StateMachine};
-use crate::ids::{GroupId, GroupName, Index};
+use crate::ids::{GroupId, GroupName, Index, Sequence};
 use crate::recovery::decide::has_lost_replica;
 use crate::recovery::halt::Attempts;
 use crate::recovery::{Incarnation, Policy};
@@ -32,6 +32,8 @@ pub(crate) struct Superseded {
     pub(crate) configured: SortedSet<GroupId>,
     /// Those whose empty successors are being opened.
     opening: SortedMap<GroupName, Successor>,
+    /// The mirrors that are being opened after a cut.
+    cut: SortedSet<GroupName>,
     /// What the predecessors of the replicas that are being opened have tried against a halt.
     tried: SortedMap<GroupName, Attempts>,
     /// The groups and names of the streams that ran here under the previous meta group.
@@ -80,6 +82,17 @@ impl Superseded {
             groups.out.push(Command::Reinstate(copy));
             Copies::refresh(groups);
         }
+    }
+
+    /// Opens an assigned stream again without its messages after a sequence, as the survivor of a rescue.
+    pub(super) fn cut(groups: &mut Groups, id: GroupId, after: Sequence) {
+        let Some(name) = groups.slots.get(id).map(|group| group.raft.name().clone()) else {
+            return;
+        };
+        groups.superseded.cut.insert(name.clone());
+        Self::replace(groups, id, |_, _| {});
+        groups.out.push(Command::CutStream { name, after });
+        Copies::refresh(groups);
     }
 
     /// Replaces a replica with one that starts from the same disk.
@@ -160,6 +173,7 @@ impl Superseded {
     pub(in crate::groups) fn open(groups: &mut Groups, id: GroupId, mut disk: Opened) {
         let Some(group) = groups.slots.get_mut(id) else { return };
         let successor = groups.superseded.opening.remove(group.raft.name());
+        let is_cut = groups.superseded.cut.remove(group.raft.name());
         group.halt.tried = groups.superseded.tried.remove(group.raft.name()).unwrap_or_default();
         let enabled = groups.pace.cluster.recovers
             && groups.pace.options.repair_logs
@@ -167,11 +181,18 @@ impl Superseded {
         group.raft.policy = Policy { takes_census: enabled, in_memory: group.in_memory };
         groups.copies.offer_to(group);
         let is_unused = disk.is_blank() && disk.standing == RecoveryStatus::Unknown;
-        let is_lost =
-            |it| has_lost_replica(&facts(it, &groups.pace.cluster), vacancy(groups, it, &disk));
+        let cluster = &groups.pace.cluster;
+        let is_lost = |group: &Group| match group.wanted {
+            Some(_) => has_lost_replica(&facts(group, cluster), vacancy(groups, group, &disk)),
+            None => cluster.was_rolled_back,
+        };
         let is_copy = successor.is_some_and(|it| it.is_copy) && !is_unused;
         let is_emptied =
             is_unused && (successor.is_some() || groups.slots.get(id).is_some_and(is_lost));
+        let is_older = |group: &Group| !vacancy(groups, group, &disk).is_of_this_run;
+        let is_declared = cluster.was_declared
+            && successor.is_none()
+            && groups.slots.get(id).is_some_and(is_older);
         if enabled && (is_copy || is_emptied) {
             let (file, what) = match successor {
                 _ if is_copy => ("log", "this copy was set aside, and comes back for a rescue"),
@@ -179,7 +200,11 @@ impl Superseded {
                 _ => (Impairment::EMPTY_DISK, "empty, but the group is not new"),
             };
             let damage = Damage { file: file.into(), offset: None, what: what.into() };
-            let impairment = Impairment { lost: Loss::Everything, found: vec![damage] };
+            let mut impairment = Impairment { lost: Loss::Everything, found: vec![damage] };
+            if is_declared {
+                let what = "the restored disk is older than this replica";
+                impairment.add(vec![Damage::of_replica(Impairment::DECLARED, what)]);
+            }
             disk.standing = RecoveryStatus::Impaired(impairment.clone());
             groups.out.write(id, LogChange::Standing(disk.standing.clone()));
             groups.out.report(id, Report::Impaired(impairment));
@@ -207,6 +232,10 @@ impl Superseded {
             }
             if is_copy {
                 census(group, context).consent(context);
+            }
+            if is_cut {
+                Divergence::note_cut(group);
+                census(group, context).choose(context);
             }
             alone::review(group, context);
             group.open(context, disk);

@@ -133,7 +133,7 @@ pub(super) fn serve_stream_info(
     let max_payload = usize::try_from(max_payload).unwrap_or(usize::MAX);
     if details.deleted_details {
         // Each takes at least two bytes.
-        let count = index.deleted();
+        let count = index.deleted_for_clients();
         if count > max_payload as u64 / 2 {
             let why = alloc::format!(
                 "the list of {count} deleted sequences exceeds the NATS server's max_payload of {max_payload}"

@@ -23,6 +23,7 @@ use crate::groups::group::Group;
 use crate::ids::{GroupId, LoadId, Sequence};
 use crate::internal::api_json::read_required;
 use crate::jetstream::link::{Link, identity};
+use crate::outbox::Outbox;
 use crate::sorted::SortedSet;
 use crate::stream::{ANCESTORS, Fetched, Reader, Stream, state_for_backup};
 use crate::subject::is_valid_publish;
@@ -107,7 +108,7 @@ enum End {
 }
 
 fn current_stream(groups: &Groups, id: GroupId) -> Option<&Stream> {
-    let group = groups.group_at(id).filter(|group| !group.is_outside())?;
+    let group = groups.group_at(id).filter(|group| !crate::groups::recovery::is_withheld(group))?;
     group.stream().filter(|stream| stream.is_current())
 }
 
@@ -187,7 +188,7 @@ impl Backup {
         }
         // A subscription with a wildcard, or on a client connection, is never reported.
         if subscribed || groups.now.since(self.started) >= SUBSCRIBER_WAIT {
-            self.send_chunks(groups, link)?;
+            self.send_chunks(&mut groups.out, groups.now, link)?;
         }
         self.read(groups, work);
         match groups.now.since(self.active) {
@@ -231,7 +232,7 @@ impl Backup {
         ControlFlow::Continue(())
     }
 
-    fn send_chunks(&mut self, groups: &mut Groups, link: &Link) -> ControlFlow<End> {
+    fn send_chunks(&mut self, out: &mut Outbox, now: Time, link: &Link) -> ControlFlow<End> {
         loop {
             let available = self.writer.available();
             if available == 0 && self.unread.is_none() {
@@ -243,7 +244,7 @@ impl Backup {
                 return ControlFlow::Continue(());
             }
             let payload = self.writer.take(self.chunk_bytes);
-            (self.sent, self.active) = (self.sent + 1, groups.now);
+            (self.sent, self.active) = (self.sent + 1, now);
             let acks = ack_subject(&self.stream, &self.id);
             // The subscription ends with the last chunk.
             let reply = match self.unread.is_none() && self.writer.available() == 0 {
@@ -251,11 +252,7 @@ impl Backup {
                 false => format!("{acks}.{}.{}", payload.len(), self.sent).into(),
             };
             let (subject, header) = (self.deliver.clone(), Bytes::new());
-            if groups
-                .out
-                .publish_to_clients(ClientMessage { subject, reply, header, payload })
-                .is_err()
-            {
+            if out.publish_to_clients(ClientMessage { subject, reply, header, payload }).is_err() {
                 return ControlFlow::Break(End::Failed("a chunk could not be sent".into()));
             }
         }

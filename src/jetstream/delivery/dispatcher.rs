@@ -29,13 +29,16 @@ use super::push::Push;
 use super::read_budget::Supply;
 use super::reader::{MAX_READ, Reader};
 use super::reservations::{Cover, Reservations};
+use super::rewind::{Finding, Rewind};
 use super::turn::{Advisory, Source, Task, Turn, positive};
 use super::watch::Await;
 use crate::canary::inject_bug;
 use crate::cluster::assignments::StreamKey;
+use crate::command::Report;
 use crate::consumer::{Consumer, LiveInfo};
 use crate::event::ClientMessage;
 use crate::ids::{GroupId, Index, Sequence, Term};
+use crate::internal::trail::Landmark;
 use crate::internal::work::Exhausted;
 use crate::jetstream::link::Link;
 use crate::stream::Expiring;
@@ -107,6 +110,7 @@ pub(super) struct Dispatcher {
     pub(super) held: Held,
     pub(super) letters: Letters,
     pub(super) reservations: Reservations,
+    pub(super) rewind: Rewind,
     /// Whether it may still count an earlier leader's reservations without leaving a gap in its own
     /// consumer sequences.
     pub(super) takes_over: bool,
@@ -170,6 +174,7 @@ impl Dispatcher {
             held: Held::default(),
             letters: Letters::default(),
             reservations: Reservations::inherit(consumer),
+            rewind: Rewind::default(),
             takes_over: true,
             announcer: Announcer::default(),
             outgoing: Outgoing::default(),
@@ -201,6 +206,7 @@ impl Dispatcher {
     pub(super) fn run(&mut self, turn: &mut Turn<'_>) {
         let now = turn.context.now;
         let positioned = self.position(turn).map_err(Stop::from);
+        let followed = self.follow_stream(turn);
         self.rewind_for_new_link(turn);
         if [self.held.until, self.acks.deadline()].into_iter().flatten().any(|time| time <= now) {
             self.apply_held(turn);
@@ -216,12 +222,13 @@ impl Dispatcher {
             _ if turn.is_draining => Stop::Busy,
             (Err(stop), _) => stop,
             _ if self.has_new_link || responded || !self.responses.is_empty() => Stop::Busy,
-            (_, Some(source)) if self.reader.is_some() && !source.is_applying => self
-                .take_over(turn, source.index)
+            (_, Some(source)) if self.reader.is_some() && !source.is_applying => followed
+                .and_then(|()| self.take_over(turn, source.index))
                 .err()
                 .unwrap_or_else(|| self.deliver(turn, source.index)),
             _ => Stop::Behind,
         };
+        self.rewind.record_position(turn);
         let reserves = self.review_reservations(turn, stop);
         let idle = matches!(stop, Stop::Drained | Stop::Ineligible | Stop::Paused(_));
         let lagging = idle && self.pulls.end_no_wait(turn, &mut self.outgoing);
@@ -274,6 +281,27 @@ impl Dispatcher {
         let later = |time: Time| if time > now { time } else { now + Duration::from_millis(10) };
         let why = if stop == Stop::Searching { Wake::Work } else { Wake::Delivery };
         self.deadline = deadlines.into_iter().flatten().min().map(|time| (later(time), why));
+    }
+
+    /// Goes back if the stream has done so. Succeeds once the stream has what the consumer has passed.
+    fn follow_stream(&mut self, turn: &mut Turn<'_>) -> Result<(), Stop> {
+        let common = match self.rewind.compare(turn)? {
+            Finding::Confirmed => return Ok(()),
+            Finding::Open => return Err(Stop::Behind),
+            Finding::WentBack(common) => common,
+        };
+        let source =
+            turn.source.filter(|_| self.reader.is_some() && turn.has_room()).ok_or(Stop::Behind)?;
+        let passed = turn.consumer.projected().delivered.stream;
+        if let Some(from) = self.rewind.go_back(turn, source.index, common) {
+            self.restart(turn, source.index, from);
+            let what = format!(
+                "the stream went back: this consumer had passed sequence {passed}, and delivers again \
+                 from {from}"
+            );
+            turn.context.out.report(turn.id, Report::WentBack(what));
+        }
+        Err(Stop::Behind)
     }
 
     fn count_backlog(&mut self, turn: &mut Turn<'_>) {
@@ -618,6 +646,9 @@ impl Dispatcher {
         }
         let config = turn.consumer.config();
         self.pacing.sent(now, &message, size, config.rate_limit_bps);
+        if !again {
+            self.rewind.note_delivery(Landmark { sequence, time: message.time.as_timestamp() });
+        }
         self.delivered = SequencePair { stream: self.delivered.stream.max(sequence), ..at };
         let step = if config.ack_policy != AckPolicy::None {
             propose_delivery(turn, at, count);

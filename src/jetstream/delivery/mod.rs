@@ -25,6 +25,7 @@ mod read_budget;
 mod reader;
 mod requests;
 mod reservations;
+mod rewind;
 mod setback;
 mod tasks;
 mod turn;
@@ -139,8 +140,9 @@ impl Group {
         };
         let is_applying = stream.is_applying();
         let applied = if is_applying { stream.applied() } else { self.applied() };
-        let source = Source { stream, index: stream.index(), applied, required, is_applying };
-        (stream.is_current() && !self.is_outside()).then_some(source)
+        let (index, raft) = (stream.index(), &self.raft);
+        let source = Source { id: self.id, stream, index, raft, applied, required, is_applying };
+        (stream.is_current() && !crate::groups::recovery::is_withheld(self)).then_some(source)
     }
 }
 

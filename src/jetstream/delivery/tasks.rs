@@ -43,6 +43,15 @@ impl Delivery {
                     reader.reads(load);
                 }
             }
+            Task::ReadStream => {
+                let mut read = None;
+                if let Some(stream) = dispatcher.stream {
+                    groups.with(stream, |group, cx| read = group.raft.begin_replica_read(cx).ok());
+                }
+                if let Some(dispatcher) = self.dispatchers.get_mut(&id) {
+                    dispatcher.rewind.read = read;
+                }
+            }
             Task::AskForPreviews => {
                 if let Some(stream) = dispatcher.stream.and_then(|it| groups.stream_mut(it)) {
                     stream.contents.expect_readers();

@@ -40,6 +40,8 @@ pub(crate) enum Task {
     Read(Vec<Sequence>, u64),
     /// Have the stream show its messages in flight.
     AskForPreviews,
+    /// Begin a linearizable read of the stream.
+    ReadStream,
     /// Read the messages of these dead letters.
     ReadLetters(Vec<Sequence>),
     /// Pass these dead letters to the stream that captures them.
@@ -81,8 +83,10 @@ pub(crate) enum Advisory {
 /// The local replica of a consumer's stream, while it is current.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Source<'a> {
+    pub(super) id: GroupId,
     pub(super) stream: &'a Stream,
     pub(super) index: &'a StreamIndex,
+    pub(super) raft: &'a Raft,
     /// The last record that it has applied.
     pub(super) applied: Index,
     /// The record that it must apply to have every message that a publisher may know to be stored.

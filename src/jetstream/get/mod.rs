@@ -285,7 +285,7 @@ impl Gets {
         request: GetRequest,
         direct: bool,
     ) {
-        let admitted = link.admit_to_backlog(groups, &message);
+        let admitted = link.admit_to_backlog(&mut groups.out, &message);
         let batched = request.batch != 0 || !request.multi_last.is_empty();
         let lists = if batched { BATCH_OVERHEAD + 32 * request.multi_last.len() as u64 } else { 0 };
         let (weight, reply) = (weight(&message) + lists, message.reply);
@@ -448,7 +448,10 @@ impl Gets {
                 self.pause(groups, link, get);
                 continue;
             }
-            let group = groups.slots.get(get.group).filter(|group| !group.is_outside());
+            let group = groups
+                .slots
+                .get(get.group)
+                .filter(|group| !crate::groups::recovery::is_withheld(group));
             let awaits = group.and_then(Group::stream).is_some_and(|it| get.awaits_stream(it));
             let has_leader = |it: &Group| it.raft.leader().is_some() || it.raft.expects_successor;
             if group.is_some_and(|it| it.is_applying() || awaits && has_leader(it)) {

@@ -161,7 +161,7 @@ struct Batch {
 
 impl Batch {
     fn send(&self, groups: &mut Groups, json: impl Into<Bytes>) {
-        let _ = send_reply(groups, &self.reply, Bytes::new(), json.into());
+        let _ = send_reply(&mut groups.out, &self.reply, Bytes::new(), json.into());
     }
 
     fn send_flow(&self, groups: &mut Groups) {
@@ -570,7 +570,7 @@ impl Link {
                 return self.end_fast_batch(groups, key);
             }
             (Some(error), _) => {
-                count_refusal(groups, &error);
+                count_refusal(&mut groups.out, &error);
                 let error = go_json::to_string(&error);
                 batch.send(groups, format!(r#"{{"type":"err","seq":{number},"error":{error}}}"#));
                 if commits || !batch.allows_gaps {

@@ -19,6 +19,7 @@ use crate::groups::invariants::check_sum;
 use crate::ids::{GroupId, RequestId};
 use crate::internal::api_json::refusal;
 use crate::internal::client_link::{FIRST_CLIENT_REQUEST, NotSent, REQUEST_BITS};
+use crate::outbox::Outbox;
 use crate::wire::{ApiError, ApiResponse, PublishAckResponse, ResponseType};
 
 /// Bytes that a pending request costs in addition to its message.
@@ -164,7 +165,7 @@ impl Link {
         group: GroupId,
         request: Request,
     ) {
-        let is_of_server = matches!(request, Request::Api { .. } | Request::Rescue { .. });
+        let is_of_server = matches!(request, Request::Api { .. }) || request.is_rescue();
         if Some(group) == groups.meta || is_of_server && groups.group_at(group).is_some() {
             let (is_typed, reply) =
                 (groups.out.submitted.pass_on(id), self.reply_in_assignment(id));
@@ -183,10 +184,10 @@ impl Link {
     }
 
     /// Whether the backlog has room for a message. If not, the message is counted as refused.
-    pub(crate) fn admit_to_backlog(&self, groups: &mut Groups, message: &ClientMessage) -> bool {
+    pub(crate) fn admit_to_backlog(&self, out: &mut Outbox, message: &ClientMessage) -> bool {
         let backlog = self.backlog();
         let fits = backlog == 0 || backlog + weight(message) <= self.options.backlog.get();
-        groups.out.clients.counters.over_backlog += u64::from(!fits);
+        out.clients.counters.over_backlog += u64::from(!fits);
         fits
     }
 
@@ -202,7 +203,7 @@ impl Link {
             self.report_hop(groups, hop, Some(&error));
             return refuse_publish(groups, group, &message.reply, b"", error);
         }
-        if !self.admit_to_backlog(groups, &message) {
+        if !self.admit_to_backlog(&mut groups.out, &message) {
             self.report_hop(groups, hop, Some(&ApiError::STREAM_TOO_MANY_REQUESTS));
             return refuse_as_too_many(groups, group, &message.reply);
         }
@@ -237,7 +238,7 @@ impl Link {
         (message, kind): (&ClientMessage, ResponseType),
         request: Request,
     ) {
-        if !self.admit_to_backlog(groups, message) {
+        if !self.admit_to_backlog(&mut groups.out, message) {
             self.note_dropped_request(groups);
             return self.refuse(groups, &message.reply, kind, ApiError::STREAM_TOO_MANY_REQUESTS);
         }
@@ -276,9 +277,9 @@ impl Link {
                 }
                 // The stream's new leader may have the message too, and then it responds.
                 let deposed = error.as_ref().is_some_and(|e| e.is(&ApiError::CLUSTER_NOT_LEADER));
-                error.iter().for_each(|error| count_refusal(groups, error));
+                error.iter().for_each(|error| count_refusal(&mut groups.out, error));
                 if !silent && !deposed {
-                    let _ = send_reply(groups, &reply, Bytes::new(), json);
+                    let _ = send_reply(&mut groups.out, &reply, Bytes::new(), json);
                 }
             }
             (Some(kind), Some(error)) if error.is(&ApiError::CLUSTER_NOT_LEADER) => {
@@ -328,7 +329,7 @@ impl Link {
         json: Bytes,
     ) {
         let bytes = json.len();
-        if send_reply(groups, reply, header, json.clone()) == Err(NotSent::TooLarge) {
+        if send_reply(&mut groups.out, reply, header, json.clone()) == Err(NotSent::TooLarge) {
             let max = groups.out.clients.max_payload().unwrap_or_default();
             let why = format!(
                 "the response of {bytes} bytes exceeds the NATS server's max_payload of {max}"
@@ -364,12 +365,13 @@ impl Link {
         json: Bytes,
     ) {
         self.count_api_request(groups, true);
-        count_refusal(groups, &error);
-        if send_reply(groups, reply, Bytes::new(), json.clone()) == Err(NotSent::TooLarge) {
+        count_refusal(&mut groups.out, &error);
+        if send_reply(&mut groups.out, reply, Bytes::new(), json.clone()) == Err(NotSent::TooLarge)
+        {
             let description =
                 "the error's description exceeds the NATS server's max_payload".into();
             let json = refusal(kind, ApiError { description, ..error });
-            let _ = send_reply(groups, reply, Bytes::new(), json);
+            let _ = send_reply(&mut groups.out, reply, Bytes::new(), json);
         }
         self.audit_response(groups, reply, &json);
     }
@@ -407,17 +409,17 @@ pub(super) fn refuse_publish(
 ) {
     let stream = groups.group_at(group).map_or("", |group| &group.info.topic.stream);
     let json = PublishAckResponse::error(stream, error.clone()).to_bytes();
-    count_refusal(groups, &error);
-    let _ = send_reply(groups, reply, Bytes::from_static(header), json);
+    count_refusal(&mut groups.out, &error);
+    let _ = send_reply(&mut groups.out, reply, Bytes::from_static(header), json);
 }
 
-pub(super) fn count_refusal(groups: &mut Groups, error: &ApiError) {
-    *groups.out.clients.counters.refusals.entry(error.err_code).or_default() += 1;
+pub(super) fn count_refusal(out: &mut Outbox, error: &ApiError) {
+    *out.clients.counters.refusals.entry(error.err_code).or_default() += 1;
 }
 
 /// Publishes to a reply subject, unless it is empty.
 pub(super) fn send_reply(
-    groups: &mut Groups,
+    out: &mut Outbox,
     reply: &Bytes,
     header: Bytes,
     payload: Bytes,
@@ -426,5 +428,5 @@ pub(super) fn send_reply(
         return Ok(());
     }
     let (subject, reply) = (reply.clone(), Bytes::new());
-    groups.out.respond_to_client(ClientMessage { subject, reply, header, payload })
+    out.respond_to_client(ClientMessage { subject, reply, header, payload })
 }

@@ -17,6 +17,7 @@ use crate::groups::slots::Slots;
 use crate::ids::{GroupId, Index, Sequence, Term};
 use crate::internal::cluster_facts::ClusterFacts;
 use crate::internal::filter_tree::FilterTree;
+use crate::internal::trail::Landmark;
 use crate::internal::work::{Allowance, Exhausted};
 use crate::jetstream::sourcing::Hold;
 use crate::limits::Limits;
@@ -100,6 +101,8 @@ pub(super) struct Leading {
     /// For each link of a work queue with pages, its filters and the acknowledged messages that it is
     /// known to hold. Every step passes those, and must not read their pages again.
     held: SortedMap<Holder, (Filters, SortedSet<Sequence>)>,
+    /// For each consumer with such messages, the end of its trail that the stream has confirmed.
+    trails: SortedMap<GroupId, Landmark>,
     /// Whether the last search for acknowledged messages left out some for their pages.
     awaits_page: bool,
     resume_at: Time,
@@ -427,12 +430,23 @@ impl Retained {
         let (_, mut held) = view.take_acked(&mut self.orphans, own);
         self.releasing.retain(|id| {
             slots.consumer_mut(*id).is_some_and(|consumer| {
+                let trail = &consumer.extensions.trail;
+                let newest = trail.landmarks().last().copied().unwrap_or_default();
+                if own.trails.get(id) != Some(&newest) {
+                    if trail.end() > view.index.last() || trail.check(view.index) != Ok(false) {
+                        // The acks may be of other messages. The consumer is about to go back.
+                        own.awaits_page |= view.index.require(trail.end()).is_err();
+                        return true;
+                    }
+                    own.trails.insert(*id, newest);
+                }
                 let (removed, passed) = view.take_acked(&mut consumer.released.acked, own);
                 self.unsynced.keep(consumer, &removed);
                 held += passed;
                 !consumer.released.acked.is_empty()
             })
         });
+        own.trails.retain(|id, _| self.releasing.contains(id));
         if own.batch.len() < MAX_BATCH && !own.awaits_page {
             self.inquiries.collected();
         }
@@ -512,7 +526,7 @@ impl Retained {
                     return false;
                 }
             });
-            consumer.needs(sequence)
+            consumer.needs(sequence) || consumer.extensions.trail.doubts(view.index, sequence)
         };
         let mut batch = core::mem::take(from);
         from.extend(batch.extract_if(.., |sequence| view.index.require(*sequence).is_err()));

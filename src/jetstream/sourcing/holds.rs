@@ -94,6 +94,13 @@ impl Sourcing {
         }
     }
 
+    /// Whether an origin still keeps messages for a link that its request reports as copied.
+    pub(super) fn holds_back(&self, groups: &Groups, id: GroupId, request: &Request) -> bool {
+        let holders = groups.assigned.stream_of(id).and_then(|key| self.holds.by_origin.get(key));
+        let hold = holders.and_then(|holders| holders.get(&request.holder));
+        hold.is_some_and(|hold| hold.through < request.committed)
+    }
+
     /// Records that a request's link needs none of an origin's messages up to a sequence.
     pub(super) fn release_hold(
         &mut self,

@@ -7,11 +7,13 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use super::parting::{split_time, with_time};
 use crate::canary::inject_bug;
 use crate::command::Message;
 use crate::context::Context;
 use crate::event::ClientMessage;
 use crate::ids::Sequence;
+use crate::internal::trail::{Landmark, Trail};
 use crate::limits::Limits;
 use crate::raft::Raft;
 use crate::stream::index::Filters;
@@ -65,6 +67,12 @@ pub(super) struct Link {
     received: Sequence,
     /// The time of a mirror's newest message, if it is known.
     newest: Option<Time>,
+    /// Some messages that a source has received. A mirror has its own.
+    pub(super) trail: Trail,
+    /// Whether a source's copies name the times of their originals, for the trail of later leaders.
+    pub(super) names_times: bool,
+    /// The last message that a mirror keeps, because its origin went back.
+    pub(super) cut_after: Option<Sequence>,
     /// The identity of the origin that `received` refers to; empty if it is unknown.
     pub(super) identity: String,
     /// The identity of the origin of the first queued message.
@@ -124,6 +132,7 @@ impl Link {
             true => (stream.copied_through(), String::new()),
             false => stream.origins.position(&key),
         };
+        let (identity, landmark) = split_time(&identity, received);
         inject_bug!(
             limits,
             MirrorResumesLate,
@@ -148,8 +157,9 @@ impl Link {
             transforms: transforms.collect(),
             received,
             newest: newest.map(|(_, time)| Time::from_nanos(time.cast_unsigned())),
-            proposing: identity.clone(),
-            identity,
+            trail: landmark.into_iter().collect(),
+            proposing: identity.into(),
+            identity: identity.into(),
             committed: received,
             ..Self::default()
         }
@@ -205,13 +215,19 @@ impl Link {
         }
         let recreated = !self.is_mirror && !self.identity.is_empty() && !identity.is_empty();
         if recreated {
-            self.received = self.received.min(shared);
-            self.committed = self.committed.min(shared);
-            self.proposed.iter_mut().for_each(|run| run.origin = run.origin.min(shared));
+            self.go_back(shared);
         }
         self.identity = identity.into();
         self.push(Item::Identity(identity.into()));
         recreated
+    }
+
+    /// Has a source copy the messages after `common` again.
+    pub(super) fn go_back(&mut self, common: Sequence) {
+        self.received = self.received.min(common);
+        self.committed = self.committed.min(common);
+        self.proposed.iter_mut().for_each(|run| run.origin = run.origin.min(common));
+        self.trail.pass(Landmark { sequence: common.next(), time: 0 });
     }
 
     /// Whether a mirror has used a message's sequence before the message was stored. Then the origin
@@ -273,6 +289,13 @@ impl Link {
             false => ApiError::SOURCE_CONSUMER_SETUP_FAILED,
         };
         self.fail_with(error.with(&[("err", &why)]));
+    }
+
+    /// Like [`fail`](Self::fail). Returns whether that changes the error.
+    pub(super) fn fail_anew(&mut self, why: &str) -> bool {
+        let before = self.error.take();
+        self.fail(why);
+        before != self.error
     }
 
     /// Whether [`propose`](Self::propose) has something to offer.
@@ -345,7 +368,9 @@ impl Link {
         if self.is_mirror {
             return publisher.copy_mirrored(context, raft, message, self.barrier);
         }
-        let field = source_field(&self.key, *sequence, subject, &self.proposing);
+        let timed = self.names_times.then(|| with_time(&self.proposing, original));
+        let identity = timed.as_deref().unwrap_or(&self.proposing);
+        let field = source_field(&self.key, *sequence, subject, identity);
         publisher.copy_sourced(context, raft, message, &field, self.barrier)
     }
 

@@ -6,6 +6,7 @@
 //!
 //! * `link` is the part that all origins share.
 //! * `pull` fetches from an origin in this cluster, where `serve` responds.
+//! * `parting` takes such a link back if its origin went back.
 //! * `external` reads an origin through a consumer: one in another JetStream, over the leaf
 //!   connection, or a durable one that the configuration names.
 //! * `lines` keeps the messages of such a durable consumer in order between the nodes of this cluster.
@@ -16,6 +17,7 @@ mod holds;
 mod lineage;
 mod lines;
 mod link;
+mod parting;
 mod pull;
 mod serve;
 
@@ -39,11 +41,14 @@ use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::groups::group::StateMachine;
 use crate::groups::journal::{Bookmark, Entry};
+use crate::groups::recovery::cut_mirror;
 use crate::groups::timers::Timers;
 use crate::ids::{GroupId, PeerId, Sequence, Term};
 use crate::internal::client_link::Route;
 use crate::jetstream::link::{Link as AccountLink, is_foreign};
+use crate::outbox::Outbox;
 use crate::sorted::{SortedMap, SortedSet};
+use crate::stream::trail::Parting;
 use crate::stream::{Stream, source_key};
 use crate::time::Time;
 use crate::wake::{Wake, earliest};
@@ -193,12 +198,12 @@ impl Sourcing {
     }
 
     /// Leaves a stream to the parts of another account.
-    pub(super) fn forget(&mut self, groups: &mut Groups, id: GroupId) {
+    pub(super) fn forget(&mut self, out: &mut Outbox, id: GroupId) {
         self.copiers.remove(&id);
         self.sessions.remove(&id);
         self.due.remove(&id);
         self.timers.set(id, None);
-        groups.out.set_client_subscriptions(Route::Source(id), Vec::new());
+        out.set_client_subscriptions(Route::Source(id), Vec::new());
     }
 
     /// Follows a change of assignments. The node starts to take exchanges when the first stream with
@@ -281,9 +286,12 @@ impl Sourcing {
         messages: Vec<Message>,
     ) {
         match exchange {
-            Exchange::Request(request) => drop(self.open_session(groups, sender, request)),
+            Exchange::Request(request) => _ = self.open_session(groups, sender, request, &messages),
             Exchange::Batch(batch) => self.handle_batch(groups, sender, batch, messages),
-            Exchange::Unavailable(ticket, why) => self.handle_unavailable(groups, ticket, why),
+            Exchange::Unavailable(ticket, why) => match Parting::from_markers(&messages) {
+                Some(parting) => self.handle_parting(groups, ticket, parting),
+                None => self.handle_unavailable(groups, ticket, why),
+            },
             Exchange::Identity(ticket, identity) => self.handle_identity(groups, ticket, &identity),
         }
     }
@@ -376,6 +384,12 @@ impl Sourcing {
             }
             self.request_copies(groups, clients, id, &key, &mut copier);
             self.report_progress(groups, id, &mut copier);
+        }
+        if let Some(after) = copier.links.iter_mut().find_map(|(link, _)| link.cut_after.take())
+            && cut_mirror(groups, id, after)
+        {
+            self.stop_copier(groups, id);
+            return None;
         }
         let deadline = copier.deadline();
         self.copiers.insert(id, copier);

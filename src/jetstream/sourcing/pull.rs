@@ -11,18 +11,21 @@ use alloc::vec::Vec;
 
 use super::lineage;
 use super::link::Link;
+use super::parting::{Retreat, markers_of, probes, retreat};
 use super::serve::HOLD;
 use super::{Sourcing, Transport, assigned_part};
-use crate::cluster::assignments::StreamKey;
-use crate::command::Message;
+use crate::cluster::assignments::{Assigned, StreamKey};
+use crate::command::{Message, Report};
 use crate::groups::Groups;
 use crate::groups::siblings::owns;
 use crate::ids::{GroupId, PeerId, Sequence};
+use crate::internal::trail::{Landmark, Trail};
 use crate::jetstream::link::{Link as AccountLink, identity};
 use crate::stream::index::Filters;
+use crate::stream::trail::Parting;
 use crate::time::{Duration, Time};
 use crate::wire::control::{Batch, Exchange, Request, Ticket};
-use crate::wire::{ApiError, GoTime, RetentionPolicy};
+use crate::wire::{ApiError, GoTime, RetentionPolicy, StorageType};
 
 /// The first pause before a request is repeated. It doubles up to `MAX_DOUBLINGS` times.
 const RETRY: Duration = Duration::from_millis(250);
@@ -48,6 +51,8 @@ pub(super) struct Pull {
     /// The requests since the last response.
     unanswered: u32,
     tempo: Tempo,
+    /// The message up to which a mirror compares itself with an origin that went back.
+    search: Option<Sequence>,
 }
 
 /// The speed of an origin's responses while it has a backlog, and so holds no request back.
@@ -76,6 +81,21 @@ impl Tempo {
 impl Pull {
     pub(super) fn deadline(&self, link: &Link) -> Time {
         if link.is_drained() { self.due } else { self.report_at }
+    }
+
+    /// The messages that the next request names. A server that has just responded needs only the newest.
+    fn trail(&self, groups: &Groups, group: GroupId, link: &Link) -> Option<Trail> {
+        let Some(mirror) = groups.stream(group).filter(|_| link.is_mirror).map(|own| own.index())
+        else {
+            let landmarks = link.trail.landmarks();
+            let known = if self.server.is_some() { landmarks.len().saturating_sub(1) } else { 0 };
+            return Some(landmarks[known..].iter().copied().collect());
+        };
+        if self.server.is_none() {
+            return probes(mirror, self.search).ok();
+        }
+        let newest = mirror.last_matching(&Filters::default());
+        Some(newest.and_then(|sequence| Landmark::at(mirror, sequence)).into_iter().collect())
     }
 }
 
@@ -144,11 +164,15 @@ impl Sourcing {
         let (from, time) = link.start();
         let time = time.max(resumption(groups, (own, &key), link));
         let beyond = |time| if time < GoTime::from_unix_nanos(0) { i64::MIN } else { i64::MAX };
-        let mirror = groups.stream(group).filter(|_| link.is_mirror);
-        let newest = mirror.and_then(|mirror| {
-            let sequence = mirror.index().last_matching(&Filters::default())?;
-            Some((sequence, mirror.index().times_of(sequence)?.1))
-        });
+        let is_in_files = |origin: &Assigned| origin.assignment.config.storage == StorageType::File;
+        link.names_times = !link.is_mirror && groups.assignment(&key).is_some_and(is_in_files);
+        let Some(trail) = pull.trail(groups, group, link) else {
+            return groups.step_stream_soon(group);
+        };
+        let (newest, older) = match trail.landmarks() {
+            [older @ .., newest] => (Some((newest.sequence, newest.time)), markers_of(older)),
+            [] => (None, Vec::new()),
+        };
         let is_in_sibling = !owns(groups, &key);
         let request = Request {
             ticket: Ticket { group: group.0, link: pull.id, from },
@@ -183,7 +207,7 @@ impl Sourcing {
         }
         pull.unanswered = pull.unanswered.saturating_add(1);
         // A local replica that has failed to respond does not keep the others from being asked.
-        if self.open_session(groups, groups.me, request.clone()) && pull.unanswered == 1 {
+        if self.open_session(groups, groups.me, request.clone(), &older) && pull.unanswered == 1 {
             return;
         }
         if let Some(server) = pull.server.filter(|server| is_in_sibling || *server != groups.me) {
@@ -191,7 +215,7 @@ impl Sourcing {
         }
         peers.retain(|peer| is_in_sibling || *peer != groups.me);
         for peer in peers {
-            self.exchange_with(groups, peer, Exchange::Request(request.clone()), Vec::new());
+            self.exchange_with(groups, peer, Exchange::Request(request.clone()), older.clone());
         }
     }
 
@@ -220,12 +244,63 @@ impl Sourcing {
         (pull.server, pull.due, pull.unanswered) = (Some(sender), now, 0);
         pull.report_at = now + HOLD;
         pull.tempo.note_batch(now, batch.pending);
+        pull.search = None;
+        if let Some(last) = messages.last().filter(|_| !link.is_mirror) {
+            link.trail.pass(Landmark { sequence: last.sequence, time: last.time.as_timestamp() });
+        }
         messages.into_iter().for_each(|message| link.receive(message));
         link.skip(batch.through);
         link.hear(now, Some(batch.pending));
         let (last, own) = (batch.last, link.received());
         if link.is_mirror && last < own {
             link.fail(&format!("the origin ends at sequence {last}, but the mirror at {own}"));
+        }
+    }
+
+    /// Handles the response of an origin that went back.
+    pub(super) fn handle_parting(&mut self, groups: &mut Groups, ticket: Ticket, parting: Parting) {
+        let (now, group) = (groups.now, GroupId(ticket.group));
+        let Some((link, pull)) = self.awaiting(ticket) else { return };
+        // A repeated response must not count for the next request.
+        *pull = Pull {
+            due: now + RETRY,
+            report_at: now + HOLD,
+            search: pull.search,
+            ..Pull::default()
+        };
+        let (origin, copied) = (link.source.name.clone(), link.received());
+        let Some(mirror) = groups.stream(group).filter(|_| link.is_mirror) else {
+            link.go_back(parting.passed);
+            let what = format!(
+                "stream {origin:?} went back: this source had copied it up to sequence {copied}, and \
+                 copies again from {}",
+                parting.passed.next()
+            );
+            return groups.out.report(group, Report::WentBack(what));
+        };
+        let can_cut = groups.pace.cuts_streams && mirror.config().storage == StorageType::File;
+        match retreat(mirror.index(), pull.search, parting) {
+            Retreat::Wait => {
+                pull.search = Some(parting.bound.next());
+                link.fail(&format!(
+                    "the origin ends before sequence {copied}, at which the mirror is"
+                ));
+            }
+            Retreat::Search(upper) => (pull.search, pull.due) = (Some(upper), now),
+            Retreat::Cut(after) if can_cut => {
+                link.cut_after = Some(after);
+                link.fail(&format!("the origin went back to sequence {after}"));
+            }
+            Retreat::Cut(_) | Retreat::Stop => {
+                pull.due = now + HOLD;
+                let why = format!(
+                    "stream {origin:?} has started over since sequence {copied} was copied, so the mirror \
+                     keeps its messages and stops: recreate the copy"
+                );
+                if link.fail_anew(&why) {
+                    groups.out.report(group, Report::WentBack(why));
+                }
+            }
         }
     }
 

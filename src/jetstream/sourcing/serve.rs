@@ -1,11 +1,13 @@
 //! Responds to the links that copy a local stream. A session only saves work: it keeps a link's
 //! cursor, and holds its request until there is something to send.
 
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use super::holds::has_holds;
+use super::parting::trail_of;
 use super::{Sourcing, assigned_part};
 use crate::canary::inject_bug;
 use crate::cluster::assignments::StreamKey;
@@ -14,8 +16,10 @@ use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::groups::siblings::pass_on;
 use crate::ids::{GroupId, GroupName, LoadId, PeerId, Sequence};
+use crate::internal::trail::Trail;
+use crate::internal::work::Exhausted;
 use crate::jetstream::link::identity;
-use crate::raft::Health;
+use crate::raft::{Health, ReadIndex};
 use crate::stream::index::{Cursor, Filters, StreamIndex};
 use crate::stream::{Fetched, Reader};
 use crate::time::{Duration, Time};
@@ -34,6 +38,10 @@ const MAX_SESSIONS: usize = 16_384;
 #[derive(Debug)]
 pub(super) struct Session {
     request: Request,
+    /// The messages that the request names as copied.
+    trail: Trail,
+    /// The read that confirms the origin's end, if the link is past that.
+    read: Option<ReadIndex>,
     /// Its position is the first sequence that the request wants and that the origin may have.
     cursor: Cursor,
     /// The request's start time, while the index reads the page that tells its sequence.
@@ -52,7 +60,32 @@ enum State {
     Idle(Time),
 }
 
+/// Why an origin sends a link no messages.
+#[derive(Debug)]
+enum Objection {
+    /// The origin cannot tell yet whether it went back.
+    Undecided,
+    Response(Box<Exchange>, Vec<Message>),
+}
+
+impl From<Exhausted> for Objection {
+    fn from(_: Exhausted) -> Self {
+        Self::Undecided
+    }
+}
+
 impl Session {
+    /// Starts a read if the link is past the origin's end, which a deposed leader must not claim.
+    fn confirm_end(&mut self, groups: &mut Groups, id: GroupId) {
+        let Some(group) = groups.group_at(id) else { return };
+        let is_past_end =
+            group.stream().is_some_and(|own| self.request.committed > own.index().last());
+        let is_asked = self.read.is_some_and(|read| group.raft.is_readable(read).is_ok());
+        if is_past_end && !is_asked && group.leading.is_some() {
+            groups.with(id, |group, cx| self.read = group.raft.begin_replica_read(cx).ok());
+        }
+    }
+
     /// The response to the request, which covers the sequences up to `through`.
     fn batch(&mut self, index: &StreamIndex, through: Sequence, now: Time) -> Exchange {
         if through >= self.cursor.position() {
@@ -71,6 +104,7 @@ impl Sourcing {
         groups: &mut Groups,
         sender: PeerId,
         request: Request,
+        older: &[Message],
     ) -> bool {
         let Some(id) = origin(groups, &request) else { return false };
         let (key, from) = ((sender, request.ticket.link), request.ticket.from);
@@ -90,7 +124,17 @@ impl Sourcing {
         };
         let by_time = request.start_time.map(|time| index.first_at_or_after_time(time));
         let from = from.max(by_time.and_then(Result::ok).unwrap_or_default()).max(index.first());
-        if objection(groups, id, &request).is_none() {
+        // This replica's history does not change, so a link that it has served needs no new comparison.
+        let session = self.sessions.get(&id).and_then(|all| all.get(&key));
+        let trail = match session.map(|session| (session.state, &session.trail)) {
+            Some((State::Idle(_), _)) => Trail::default(),
+            Some((_, unanswered)) if older.is_empty() => unanswered.clone(),
+            _ => trail_of(older, request.newest),
+        };
+        // The comparison may read a page.
+        if self.holds_back(groups, id, &request)
+            && check_position(groups, id, &request, &trail, None).is_ok()
+        {
             self.release_hold(groups, id, &request, request.committed);
         }
         if request.max_bytes == 0 {
@@ -111,12 +155,13 @@ impl Sourcing {
             Some(old) if old.request.ticket == request.ticket => old.state,
             _ => State::Waiting(groups.now),
         };
+        let read = old.as_ref().filter(|old| old.request == request).and_then(|old| old.read);
         let (cursor, state) = match old.filter(|old| old.cursor.position() == from) {
             Some(old) => (old.cursor, state),
             None => (Cursor::new(Filters::new(&request.filters), from), State::Waiting(groups.now)),
         };
         let start_time = request.start_time.filter(|_| by_time.is_some_and(|found| found.is_err()));
-        sessions.insert(key, Session { request, cursor, start_time, state });
+        sessions.insert(key, Session { request, trail, read, cursor, start_time, state });
         self.due.insert(id);
         true
     }
@@ -167,6 +212,9 @@ impl Sourcing {
         session: &mut Session,
         fetched: &mut Vec<Fetched>,
     ) -> bool {
+        if matches!(session.state, State::Waiting(_)) {
+            session.confirm_end(groups, id);
+        }
         let (now, ticket, limits) = (groups.now, session.request.ticket, &groups.config.limits);
         let stream = groups.slots.get(id).and_then(Group::stream);
         let found = stream.filter(|_| matches!(session.state, State::Waiting(_))).map(|stream| {
@@ -182,12 +230,26 @@ impl Sourcing {
             })
         });
         let served = match servable(groups, id, peer, &session.request) {
-            Some(index) => objection(groups, id, &session.request).map_or(Ok(index), Err),
-            None => Err(Exchange::Unavailable(ticket, None)),
+            Some(index) => {
+                let Session { request, trail, read, .. } = &*session;
+                check_position(groups, id, request, trail, *read).map(|()| index)
+            }
+            None => {
+                Err(Objection::Response(Exchange::Unavailable(ticket, None).into(), Vec::new()))
+            }
         };
         let (exchange, messages) = match (session.state, served) {
             (State::Idle(until), _) => return now < until,
-            (_, Err(response)) => (response, Vec::new()),
+            (_, Err(Objection::Response(response, markers))) => (*response, markers),
+            (state, Err(Objection::Undecided)) => {
+                if !matches!(state, State::Reading(_))
+                    || fetched.iter().any(|one| state == State::Reading(one.id))
+                {
+                    session.state = State::Waiting(now + REMOVAL_CHECK);
+                }
+                groups.step_stream_soon(id);
+                return true;
+            }
             (State::AwaitingRemoval(until), Ok(_)) => {
                 if now >= until {
                     session.state = State::Waiting(now + REMOVAL_CHECK);
@@ -296,25 +358,43 @@ fn origin(groups: &Groups, request: &Request) -> Option<GroupId> {
     (identity(group.info.topic.created) == assigned).then_some(group.id)
 }
 
-/// The response to a request whose position is not one in this origin, but in an earlier stream
-/// of its name. The link has then copied none of the messages before that position.
-fn objection(groups: &Groups, id: GroupId, request: &Request) -> Option<Exchange> {
-    let stream = groups.stream(id)?;
-    inject_bug!(groups.config.limits, SourceSkipsRestartedOrigin, { return None });
+/// Checks that a request's position is one in this origin, and not in an earlier stream of its name, or
+/// in a history that the origin has lost. `read` confirms the origin's end.
+fn check_position(
+    groups: &Groups,
+    id: GroupId,
+    request: &Request,
+    trail: &Trail,
+    read: Option<ReadIndex>,
+) -> Result<(), Objection> {
+    let Some((group, stream)) = groups.group_at(id).zip(groups.stream(id)) else { return Ok(()) };
+    inject_bug!(groups.config.limits, SourceSkipsRestartedOrigin, { return Ok(()) });
     let known = request.identity.split_once('-').map(|(_, incarnation)| incarnation);
     if let Some(own) = stream.incarnation().filter(|own| Some(*own) != known) {
         let identity = format!("{}-{own}", assigned_part(&request.identity));
-        return Some(Exchange::Identity(request.ticket, identity));
+        return Err(Objection::Response(
+            Exchange::Identity(request.ticket, identity).into(),
+            Vec::new(),
+        ));
     }
     let index = stream.index();
-    let differs = |(at, time)| index.has_other_time(at, time);
-    let diverged = request.committed > index.last() || request.newest.is_some_and(differs);
-    (diverged && has_holds(groups, id)).then(|| {
-        let why = format!(
-            "stream {:?} has started over since sequence {} was copied, and keeps its new \
-             messages: recreate the copy",
-            request.stream, request.committed
-        );
-        Exchange::Unavailable(request.ticket, Some(why))
-    })
+    if stream.config().restore_id().is_some() && request.committed > index.last() {
+        // The rest of its backup has yet to arrive.
+        return Err(Objection::Undecided);
+    }
+    if !trail.check(index)? {
+        if request.committed <= index.last() {
+            return Ok(());
+        }
+        let is_confirmed = read.is_some_and(|read| group.raft.is_readable(read) == Ok(true));
+        if !is_confirmed || group.applied() < group.raft.handed().index || stream.is_applying() {
+            return Err(Objection::Undecided);
+        }
+    }
+    let why = format!(
+        "stream {:?} has started over since sequence {} was copied: recreate the copy",
+        request.stream, request.committed
+    );
+    let response = Exchange::Unavailable(request.ticket, Some(why));
+    Err(Objection::Response(response.into(), trail.parting(index)?.to_markers()))
 }

@@ -6,6 +6,7 @@
 
 pub(super) mod admission;
 mod size;
+mod writes;
 
 use alloc::collections::VecDeque;
 use alloc::string::String;
@@ -19,6 +20,7 @@ use crate::ids::{ByteCount, GroupId, Index, LogSize, Term, WriteId};
 use crate::outbox::Outbox;
 use crate::sorted::SortedMap;
 use size::Sizes;
+use writes::Writes;
 
 /// A log index and the term of the record at that index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,6 +57,7 @@ pub(crate) struct Log {
     /// Records that are corrupt on disk, as other members have supplied them.
     replaced: SortedMap<Index, Bytes>,
     sizes: Sizes,
+    writes: Writes,
 }
 
 impl Log {
@@ -72,6 +75,7 @@ impl Log {
             loaded: Cache::new(u64::MAX),
             replaced: SortedMap::new(),
             sizes: Sizes::default(),
+            writes: Writes::after(base),
         }
     }
 
@@ -91,6 +95,15 @@ impl Log {
             index: self.last,
             term: self.terms.back().map_or(self.base.term, |run| run.term),
         }
+    }
+
+    pub(crate) const fn writes(&self) -> &Writes {
+        &self.writes
+    }
+
+    /// Notes that the startup has read the log.
+    pub(super) fn note_opened(&mut self) {
+        self.writes.note_opened(self.last());
     }
 
     /// The last record that is on disk.
@@ -171,6 +184,7 @@ impl Log {
             self.terms.push_back(Position { index, term });
         }
         self.sizes.push(index, record.len() as u64);
+        self.writes.note(Position { index, term }, record);
         self.cache.push(index, record.clone());
         self.last = index;
     }
@@ -191,6 +205,7 @@ impl Log {
         self.sizes.truncate(last);
         self.replaced.retain(|index, _| *index <= last);
         self.last = last;
+        self.writes.truncate(self.last());
         self.durable = self.durable.min(last);
         inject_bug!(out, CacheOutlivesTruncation, { return });
         self.cache.truncate(last);

@@ -37,7 +37,7 @@ use crate::command::{LogChange, Report};
 use crate::event::{Damage, Damaged, Impairment, Loss, RecoveryStatus};
 use crate::ids::{Index, PeerId, Term};
 use crate::outbox::Outbox;
-use crate::sorted::{SortedMap, SortedSet, sort_by_key};
+use crate::sorted::{SortedMap, SortedSet};
 use crate::time::Time;
 use crate::wire::AppendEntry;
 use crate::wire::control::recovery::Condition;
@@ -205,9 +205,25 @@ impl Recovery {
 
     /// Whether the log is forked, or its disk went back in time.
     pub(crate) fn went_back(&self) -> bool {
-        let RecoveryState::Impaired(impairment, _) = &self.state else { return false };
-        impairment.is_of_fork()
-            || impairment.found.iter().any(|it| it.file == Impairment::ROLLED_BACK)
+        self.impairment().is_some_and(|found| found.is_of_fork() || found.is_of_restore())
+    }
+
+    pub(crate) const fn impairment(&self) -> Option<&Impairment> {
+        match &self.state {
+            RecoveryState::Impaired(impairment, _) => Some(impairment),
+            _ => None,
+        }
+    }
+
+    /// Whether an operator has declared that the disk was restored.
+    pub(crate) fn is_declared(&self) -> bool {
+        self.impairment().is_some_and(|found| found.has(Impairment::DECLARED))
+    }
+
+    /// Whether the replica may be set aside without further consent.
+    pub(crate) fn is_expendable(&self) -> bool {
+        self.is_declared()
+            || self.impairment().is_some_and(|found| found.has(Impairment::EXPENDABLE))
     }
 
     /// Whether the member has its votes, and still lacks records that its disk once had.
@@ -275,12 +291,12 @@ impl Recovery {
     }
 
     /// Marks this member as impaired. The loss is persisted before any other change to the disk.
-    pub(super) fn impair(&mut self, env: &mut Env<'_>, lost: LostState, mut found: Vec<Damage>) {
+    pub(super) fn impair(&mut self, env: &mut Env<'_>, lost: LostState, found: Vec<Damage>) {
         let Env { out, view, .. } = env;
         self.voting_end = None;
         let is_mutual = self.state.probe().is_some_and(|probe| probe.is_mutual);
         // A loss that was not repaired before the process stopped still applies.
-        let (before, mut known) = match core::mem::take(&mut self.state) {
+        let (before, known) = match core::mem::take(&mut self.state) {
             RecoveryState::Impaired(Impairment { lost, found }, _) => (Some(lost), found),
             RecoveryState::Blank(_) => (Some(Loss::Everything), Vec::new()),
             RecoveryState::Intact => (None, Vec::new()),
@@ -296,11 +312,8 @@ impl Recovery {
         };
         self.found.extend_from_slice(&found);
         self.found.truncate(Impairment::DAMAGES);
-        found.retain(|damage| !known.contains(damage));
-        known.append(&mut found);
-        sort_by_key(&mut known, |damage| damage.file != Impairment::FORKED);
-        known.truncate(Impairment::DAMAGES);
-        let impairment = Impairment { lost, found: known };
+        let mut impairment = Impairment { lost, found: known };
+        impairment.add(found);
         let standing = RecoveryStatus::Impaired(impairment.clone());
         out.write(view.group, LogChange::Standing(standing.clone()));
         out.report(view.group, Report::Impaired(impairment));

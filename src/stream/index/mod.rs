@@ -17,6 +17,7 @@ mod query;
 mod removals;
 mod rows;
 mod saved;
+mod skips;
 mod subjects;
 mod sweep;
 mod tally;
@@ -64,6 +65,8 @@ pub struct StreamIndex {
     paging: Option<Box<Paging>>,
     /// Whether the driver has pages of messages that were all removed.
     has_stale_pages: bool,
+    /// Whether the stream's last rescue has chosen one of several histories.
+    has_replaced_history: bool,
 }
 
 /// The metadata of one message.
@@ -192,6 +195,7 @@ impl StreamIndex {
             removals: Removals::new(key),
             paging: None,
             has_stale_pages: false,
+            has_replaced_history: false,
         }
     }
 

@@ -228,7 +228,14 @@ impl StreamIndex {
 
     /// The deleted sequences between the first and the last, in ascending order.
     pub(crate) fn deleted_sequences(&self) -> impl Iterator<Item = Sequence> {
-        self.deleted_parts().flat_map(|part| {
+        let skips = self.skips();
+        let is_skipped =
+            move |at: Sequence| skips.iter().any(|(first, last)| (*first..=*last).contains(&at));
+        let is_in_skip = is_skipped.clone();
+        let parts = self
+            .deleted_parts()
+            .filter(move |part| !matches!(part, Deleted::Run(first, _) if is_in_skip(*first)));
+        let sequences = parts.flat_map(|part| {
             let (first, last, bits) = match part {
                 Deleted::Run(first, last) => (first.get(), last.get(), None),
                 Deleted::Bits { base, bits } => (base.get(), base.get() + 2047, Some(bits)),
@@ -238,7 +245,8 @@ impl StreamIndex {
                 word.is_none_or(|word| word >> (at % 64) & 1 == 1)
             };
             (first..=last).filter(deleted).map(Sequence::new)
-        })
+        });
+        sequences.filter(move |sequence| !is_skipped(*sequence))
     }
 
     /// For each matching subject, its newest message up to `through`, in ascending order. `None` if

@@ -22,6 +22,7 @@ const DROP_LETTER: u8 = 245;
 const RESERVE: u8 = 244;
 const UNRESERVE: u8 = 243;
 const KEEP_KEY: u8 = 242;
+const PASSED: u8 = 241;
 
 /// One replicated change to a consumer's state. Cloning does not allocate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -121,6 +122,13 @@ pub enum ConsumerOp {
         /// The hash of the key.
         key: u64,
     },
+    /// The consumer has passed this message. It notices by these steps if its stream goes back (op 241).
+    Passed {
+        /// The stream sequence. One at or below an earlier step's takes back the later steps.
+        stream: Sequence,
+        /// The message's time in nanoseconds since the Unix epoch; zero if the stream has removed it.
+        timestamp: i64,
+    },
 }
 
 impl ConsumerOp {
@@ -179,6 +187,9 @@ impl ConsumerOp {
             Op::Unknown(UNRESERVE) => {
                 Self::Unreserve { stream: stream(&mut reader)?, timestamp: time(&mut reader)? }
             }
+            Op::Unknown(PASSED) => {
+                Self::Passed { stream: stream(&mut reader)?, timestamp: time(&mut reader)? }
+            }
             Op::Unknown(KEEP_KEY) => {
                 Self::KeepKey { stream: stream(&mut reader)?, key: reader.uvarint("key")? }
             }
@@ -222,6 +233,7 @@ impl ConsumerOp {
             Self::Reserve { .. } => Op::Unknown(RESERVE),
             Self::Unreserve { .. } => Op::Unknown(UNRESERVE),
             Self::KeepKey { .. } => Op::Unknown(KEEP_KEY),
+            Self::Passed { .. } => Op::Unknown(PASSED),
         }
     }
 
@@ -244,7 +256,9 @@ impl ConsumerOp {
             Self::Defer { stream } | Self::ParkLetter { stream } | Self::DropLetter { stream } => {
                 varint::len(stream.get())
             }
-            Self::Reserve { stream, timestamp } | Self::Unreserve { stream, timestamp } => {
+            Self::Reserve { stream, timestamp }
+            | Self::Unreserve { stream, timestamp }
+            | Self::Passed { stream, timestamp } => {
                 varint::len(stream.get()) + varint::len(varint::zigzag(*timestamp))
             }
             Self::KeepKey { stream, key } => varint::len(stream.get()) + varint::len(*key),
@@ -290,7 +304,9 @@ impl ConsumerOp {
                 varint::put(buffer, stream.get());
                 varint::put(buffer, *key);
             }
-            Self::Reserve { stream, timestamp } | Self::Unreserve { stream, timestamp } => {
+            Self::Reserve { stream, timestamp }
+            | Self::Unreserve { stream, timestamp }
+            | Self::Passed { stream, timestamp } => {
                 varint::put(buffer, stream.get());
                 varint::put(buffer, varint::zigzag(*timestamp));
             }

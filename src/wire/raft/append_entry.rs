@@ -165,6 +165,15 @@ fn measure_entries(bytes: &[u8], count: u16) -> Option<(usize, bool)> {
     Some((bytes.len() - rest.len(), kinds != EntryKind::Normal.as_u8()))
 }
 
+/// Whether a valid record has an entry for the state machine.
+#[inline]
+pub(crate) fn has_normal_entry(record: &[u8]) -> bool {
+    let Some((head, mut rest)) = record.split_first_chunk::<HEAD>() else { return false };
+    let count = u16::from_le_bytes([head[HEAD - 2], head[HEAD - 1]]);
+    let mut entries = core::iter::from_fn(|| next_view(&mut rest)).take(count.into());
+    entries.any(|(kind, _)| kind == EntryKind::Normal)
+}
+
 /// Splits the next entry off `rest`.
 #[inline]
 fn next_view<'a>(rest: &mut &'a [u8]) -> Option<(EntryKind, &'a [u8])> {

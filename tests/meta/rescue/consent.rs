@@ -17,13 +17,14 @@ fn a_lost_majority_waits_for_consent_and_then_continues_from_the_survivor() {
     assert!(publish(&mut servers) > SKIPPED);
     await_replicas(&mut servers, 3, 11);
     let gaps = servers.js("STREAM.INFO.S", r#"{"deleted_details":true}"#);
-    assert!(gaps["error"].to_string().contains("deleted sequences exceeds"), "{gaps}");
+    assert_eq!(gaps["state"]["messages"], 11, "{gaps}");
+    assert!(gaps["state"]["num_deleted"].is_null() && gaps["state"]["deleted"].is_null(), "{gaps}");
     servers.restart_as_they_are();
     await_replicas(&mut servers, 3, 11);
 }
 
 #[test]
-fn a_former_majority_that_returns_sets_its_data_aside_and_joins() {
+fn a_former_majority_that_returns_sets_its_data_aside_only_with_consent() {
     for partitioned in [false, true] {
         let mut servers = cluster(3, 3, "file");
         servers.cut_off(0, true);
@@ -40,6 +41,14 @@ fn a_former_majority_that_returns_sets_its_data_aside_and_joins() {
         servers.cut_off(0, false);
         servers.connect(0);
         servers.start_each([1, 2].into_iter().filter(|_| !partitioned));
+        let list = rescue(&mut servers, 0, false, None);
+        assert!(names(&list).contains(&"S") && servers.set_aside.iter().all(|held| *held == 0));
+        if partitioned {
+            // Both sides have served, so neither does now.
+            assert_eq!(servers.stream_leader("S"), None);
+            servers.call((0, META), Request::RescueFrom { server: server_name(0), group: None });
+        }
+        confirm_all(&mut servers, 0);
         await_replicas(&mut servers, 3, 10);
         assert!(publish(&mut servers) > SKIPPED);
         assert_eq!(servers.set_aside.iter().filter(|messages| **messages == 11).count(), 2);
@@ -87,8 +96,9 @@ fn a_former_member_keeps_its_data_in_place_while_the_rescued_group_may_need_it()
     corrupt_snapshot(&mut servers, 0);
     servers.start_each([1, 2]);
     let list = rescue(&mut servers, 0, true, None);
-    assert_eq!(names(&list), ["S"]);
-    let kept = list["groups"][0]["replicas"].as_array().unwrap().iter().map(|it| &it["messages"]);
+    // The survivor has restarted, so it cannot prove that it has all records of the meta group.
+    assert_eq!(names(&list), [".meta", ".meta", "S"]);
+    let kept = list["groups"][2]["replicas"].as_array().unwrap().iter().map(|it| &it["messages"]);
     assert_eq!(kept.collect::<Vec<_>>(), [11, 10, 10], "{list}");
     await_replicas(&mut servers, 3, 12);
 }
@@ -107,6 +117,7 @@ fn an_only_member_that_was_rescued_while_its_group_grew_does_not_lead_again() {
     assert!(publish(&mut servers) > SKIPPED);
     servers.elected.clear();
     servers.start(host);
+    confirm_all(&mut servers, host);
     servers.wait_for("three members", |it| it.members_of_stream("S") == Some(3));
     assert!(!servers.elected.contains(&host));
 }
@@ -129,6 +140,7 @@ fn outlive_meta(change: impl FnOnce(&mut Servers)) -> Servers {
     assert_eq!((names(&list), &list["offline"][0]), (vec![".meta"], &json!("S")));
     servers.await_leader();
     servers.start_each(servers.others(survivor));
+    confirm_all(&mut servers, survivor);
     for _ in 0..2 {
         servers.wait(Duration::from_secs(30));
         assert!(servers.is_replicated("S", 1, 10));
@@ -277,6 +289,8 @@ fn a_crash_at_any_point_of_a_rescue_or_of_a_return_loses_nothing() {
         servers.wait_for("the second crash", |it| it.dies.is_none());
         servers.wait(Duration::from_secs(15));
         servers.start(1);
+        // The restart has cost the survivor its proof that it has all the others' records.
+        confirm_all(&mut servers, 0);
         await_replicas(&mut servers, 3, 11);
     }
 }

@@ -42,12 +42,9 @@ fn a_rescued_copy_overrules_a_live_group_only_if_the_operator_chooses_it() {
         assert!(servers.publish());
         servers.tick();
         servers.keeps(&servers.acked).unwrap();
-        let health = servers.node(2).health(GroupId(0), servers.now).unwrap().to_string();
-        assert!(health.contains("to keep this data, stop them"), "{health}");
+        assert!(servers.has_conflict(2), "{:?}", servers.healths());
 
-        (0..2).for_each(|at| servers.stop(at));
-        servers.serve().unwrap();
-        (0..2).for_each(|at| servers.start(at));
+        servers.keep(2);
         servers.converge().unwrap();
         servers.keeps(&of_copy).unwrap();
     }
@@ -201,7 +198,7 @@ fn a_restored_meta_group_takes_a_lost_update_back_from_the_stream() {
         };
         assert!(!is_subject_taken || create(&mut servers));
         servers.start(host);
-        servers.wait(SECOND * 30);
+        servers.confirm();
         let subjects = if is_subject_taken { json!(["S"]) } else { json!(["S", "more"]) };
         let config = servers.config(host);
         assert_eq!((&config["max_msgs"], &config["subjects"]), (&json!(9), &subjects));
@@ -243,6 +240,8 @@ fn a_late_server_sets_its_messages_aside_although_the_restored_ones_have_removed
     servers.update(json!({ "num_replicas": 2 }));
     servers.start(2);
     servers.wait(SECOND * 30);
+    assert!(servers.has_conflict(2) && servers.copies.is_empty());
+    servers.confirm();
     assert_eq!(servers.stream(2), None);
     assert!(servers.copies.iter().any(|(at, copy, _)| *at == 2 && copy.messages == 3));
 }
@@ -350,7 +349,7 @@ fn a_snapshot_from_an_abandoned_history_yields_to_the_majority() {
     servers.tick();
     let standing = servers.node(0).status(GroupId(0)).unwrap().standing;
     assert!(
-        matches!(&standing, jetwake::event::RecoveryStatus::Impaired(it) if it.found.iter().all(|it| it.file == "fork")),
+        matches!(&standing, jetwake::event::RecoveryStatus::Impaired(it) if it.found.iter().any(|mark| mark.file == "fork")),
         "{standing:?}"
     );
     servers.start(2);
@@ -367,13 +366,23 @@ impl Servers {
         old
     }
 
-    /// Restores two of three servers, which elect a leader before the third returns.
+    /// Restores two of three servers, which elect a leader before the third returns. The operator chooses
+    /// their history.
     fn restore_all_but(&mut self, late: usize, snapshots: &[MemoryDisk]) {
         (0..3).for_each(|at| self.stop(at));
         (0..3).filter(|at| *at != late).for_each(|at| _ = self.exchange(at, snapshots[at].clone()));
         self.wait(SECOND * 20);
         self.start(late);
-        self.wait(SECOND * 20);
+        self.confirm();
+    }
+
+    /// Ends the conflicts for the serving histories. The meta group's may hide others.
+    fn confirm(&mut self) {
+        for _ in 0..2 {
+            self.wait(SECOND * 15);
+            self.ask(0, GroupId(0), Request::Rescue { confirm: true, group: None });
+        }
+        self.wait(SECOND * 15);
     }
 
     /// The configuration that the stream's leader reports.

@@ -88,7 +88,8 @@ fn a_source_starts_over_with_a_new_origin_and_a_mirror_reports_it() {
     publish(&mut servers, "c");
     assert_eq!(listing(&mut servers, "S"), "1:o.a 2:o.b 3:o.c");
     assert_eq!(info(&mut servers, "S")["sources"][0]["error"], Value::Null);
-    let why = "the origin ends at sequence 1, but the mirror at 2";
+    let why = "stream \"O\" has started over since sequence 2 was copied, so the mirror keeps its \
+               messages and stops: recreate the copy";
     assert_eq!(info(&mut servers, "M")["mirror"]["error"]["description"], why);
 }
 

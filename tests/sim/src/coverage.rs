@@ -13,15 +13,62 @@ pub(crate) const CHECKED_UNTIL_DESTROYED: &str = "messages checked until destroy
 pub(crate) const UNCHECKED_IN_GROUP: &str = "messages exempt in their group";
 pub(crate) const UNCHECKED_IN_READER: &str = "messages exempt in a reader";
 
-/// The rare cases for which a rule makes an exception. A summary counts each.
+/// The cases for which a rule makes an exception. `docs/testing.md` gives the reason for each.
 pub(crate) mod waived {
-    pub(crate) const REVIVED: &str = "waived: replaced messages that a survivor kept";
-    pub(crate) const UNDONE_REMOVALS: &str = "waived: removed messages that a loss brought back";
-    pub(crate) const UNREADABLE_REVISIONS: &str = "waived: unreadable revisions of keys";
-    pub(crate) const LOGGED_WRITES: &str = "waived: key writes that were logged before a loss";
-    pub(crate) const NEW_PLAIN_GROUP: &str = "waived: new plain groups that needed a rescue";
-    pub(crate) const UNPROVEN: &str = "waived: logged messages whose commit no survivor could show";
-    pub(crate) const UNFOUND_CORRUPTION: &str = "waived: pairs that went on from a corrupt member";
+    pub(crate) const DESTROYED: &str = "lost messages whose last copy was destroyed";
+    pub(crate) const CONSENTED: &str = "lost messages that an operator gave up";
+    pub(crate) const SUSPENDED: &str = "groups whose one history a loss ended";
+    pub(crate) const FORKED: &str = "groups that an operator may have forked";
+    pub(crate) const IN_MEMORY: &str = "groups in memory that went on";
+    pub(crate) const ONLY_MEMBER: &str = "only members that went on";
+    pub(crate) const META_VIEW: &str = "groups that a meta leader's word ended";
+    pub(crate) const BLIND_FOUNDER: &str = "conflicts of emptied founders";
+    pub(crate) const LAST_COPY_LEFT: &str = "groups scaled down to corrupt members";
+    pub(crate) const KEPT_SEQUENCES: &str = "sequences that a survivor kept";
+    pub(crate) const REVIVED: &str = "replaced messages that a survivor kept";
+    pub(crate) const UNDONE_REMOVALS: &str = "removed messages that a loss brought back";
+    pub(crate) const UNREADABLE_REVISIONS: &str = "unreadable revisions of keys";
+    pub(crate) const LOGGED_WRITES: &str = "key writes that were logged before a loss";
+    pub(crate) const NEW_PLAIN_GROUP: &str = "new plain groups that needed a rescue";
+    pub(crate) const UNPROVEN: &str = "logged messages with no provable commit";
+    pub(crate) const UNFOUND_CORRUPTION: &str = "pairs that went on from a corrupt member";
+    pub(crate) const CORRUPT_COPIES: &str = "corrupt records that count as copied";
+    pub(crate) const RESUMED_CONSUMERS: &str = "consumers taken at their word";
+    pub(crate) const UNCHECKED_LINKS: &str = "mirrors and sources not compared";
+    pub(crate) const REPEATED_COPIES: &str = "sources that may repeat an id";
+    pub(crate) const IMPAIRED_VOTES: &str = "votes of impaired members";
+    pub(crate) const FORMER_LEADERS: &str = "elections won by former members";
+    pub(crate) const LIFTED_BUDGETS: &str = "memory budgets lifted";
+
+    pub(crate) const ALL: &[&str] = &[
+        DESTROYED,
+        CONSENTED,
+        SUSPENDED,
+        FORKED,
+        IN_MEMORY,
+        ONLY_MEMBER,
+        META_VIEW,
+        BLIND_FOUNDER,
+        LAST_COPY_LEFT,
+        KEPT_SEQUENCES,
+        REVIVED,
+        UNDONE_REMOVALS,
+        UNREADABLE_REVISIONS,
+        LOGGED_WRITES,
+        NEW_PLAIN_GROUP,
+        UNPROVEN,
+        UNFOUND_CORRUPTION,
+        CORRUPT_COPIES,
+        RESUMED_CONSUMERS,
+        UNCHECKED_LINKS,
+        REPEATED_COPIES,
+        IMPAIRED_VOTES,
+        FORMER_LEADERS,
+        LIFTED_BUDGETS,
+        "refusals left unchecked",
+        "snapshots left unchecked",
+        "unreadable messages left uncompared",
+    ];
 }
 
 /// The states that a few hundred runs reach.
@@ -35,6 +82,9 @@ pub const STATES: &[&str] = &[
     "catchups on an unreliable network",
     "compactions",
     "compactions requested by disks",
+    "conflicts",
+    "conflicts ended for the serving history",
+    "conflicts ended for the waiting history",
     "consumers created or changed",
     "consumers removed",
     "copies let go",
@@ -92,10 +142,15 @@ pub const STATES: &[&str] = &[
     "refusals left unchecked",
     "removals forwarded",
     "replicas set aside",
+    "rescues during a partition",
     "rescues while members were down",
     "resets",
     "restored servers that met no witness first",
+    "restores declared",
     "sequences that a survivor kept",
+    "servers added",
+    "servers removed",
+    "servers retired",
     "snapshots installed",
     "snapshots left unchecked",
     "snapshots of the meta group installed",
@@ -167,6 +222,11 @@ impl Coverage {
     pub fn acknowledged(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let states = [CHECKED, CHECKED_UNTIL_DESTROYED, UNCHECKED_IN_GROUP, UNCHECKED_IN_READER];
         states.into_iter().map(|state| (state, self.get(state)))
+    }
+
+    /// Each exception that a rule makes, with the number of times that it applied.
+    pub fn exemptions(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        waived::ALL.iter().map(|exemption| (*exemption, self.get(exemption)))
     }
 
     /// The share of the acknowledged messages to which every rule applied; 1 if there are none.

@@ -304,6 +304,21 @@ impl History {
             || self.purges.iter().any(|purge| purge.covers(sequence, subject))
     }
 
+    /// Whether a client has asked for a removal that may take this message.
+    pub(crate) fn was_removal_asked(&self, sequence: Sequence, subject: &Bytes) -> bool {
+        let may_cover = |purge: &Purge| purge.keep > 0 || purge.covers(sequence, subject);
+        self.deletes.contains_key(&sequence) || self.purges.iter().any(may_cover)
+    }
+
+    pub(crate) fn has_removal_requests(&self) -> bool {
+        !self.deletes.is_empty() || !self.purges.is_empty()
+    }
+
+    /// The number of every message that was acknowledged at any sequence.
+    pub(crate) fn acknowledged_numbers(&self) -> impl Iterator<Item = usize> {
+        self.acknowledged.keys().copied()
+    }
+
     /// Whether a message must be missing, because its removal was acknowledged.
     pub fn must_be_gone(&self, sequence: Sequence, subject: &Bytes) -> bool {
         !self.is_lossy

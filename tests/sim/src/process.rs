@@ -48,6 +48,8 @@ pub struct Process {
     pub events: u64,
     /// For each machine, whether it was last reported as connected.
     pub told_connected: Vec<bool>,
+    /// For each machine, whether it was reported to refuse connections.
+    pub(crate) told_refused: Vec<bool>,
     /// The checkpoints in progress.
     pub makings: BTreeMap<GroupId, Making>,
     /// The groups that its node has opened, and not closed since.
@@ -153,6 +155,7 @@ impl Process {
             telling: BTreeSet::new(),
             events: 0,
             told_connected: vec![false; machines],
+            told_refused: vec![false; machines],
             makings: BTreeMap::new(),
             open: BTreeSet::new(),
             spins: 0,

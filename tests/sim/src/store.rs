@@ -60,6 +60,14 @@ impl Store {
     }
 
     /// The number of unreadable messages.
+    /// Removes the messages after a sequence, with what is known of their damage.
+    pub(crate) fn cut(&mut self, after: Sequence) {
+        self.data.cut(after);
+        self.falsified.retain(|sequence, _| *sequence <= after);
+        self.lost.retain(|first, _| *first <= after);
+        self.lost.values_mut().for_each(|(last, _)| *last = after.min(*last));
+    }
+
     pub(crate) fn unreadable(&self) -> u64 {
         self.lost.iter().map(|(first, (last, _))| self.count(*first, *last)).sum()
     }

@@ -54,11 +54,16 @@ const MEMORY: u64 = u64::from_be_bytes(*b"\0\0memory");
 /// Separates the choice of runs that end with a long outage, and their share.
 const OUTAGE: u64 = u64::from_be_bytes(*b"\0\0outage");
 const WITH_OUTAGE: PerMillion = 250_000;
+/// The share of the other runs that end with a rescue in a partition.
+const WITH_MISTAKEN_RESCUE: PerMillion = 60_000;
 /// The share of runs that end with a catchup on an unreliable network, if their first group allows it.
 const WITH_UNRELIABLE_CATCHUP: PerMillion = 300_000;
 /// Separates the random numbers of restores. Of the runs that allow them, this share has them.
 const RESTORES: u64 = u64::from_be_bytes(*b"restores");
 const WITH_RESTORES: PerMillion = 400_000;
+/// Separates the choice of runs that remove and add servers, and their share.
+const SERVERS: u64 = u64::from_be_bytes(*b"\0servers");
+const WITH_SERVER_CHANGES: PerMillion = 300_000;
 /// Separates the random numbers of linearizable reads from all others of a seed.
 const READS: u64 = 0x72_65_61_64_73;
 /// The share of runs with linearizable reads. Their heartbeats would hide bugs that need a quiet group.
@@ -371,6 +376,13 @@ fn play(
     {
         cluster.allow_restores(of_restores);
     }
+    let mut of_servers = Dice::new(seed ^ SERVERS);
+    if options.faults.contains(&Fault::Members)
+        && !plan.falsifies()
+        && of_servers.chance(WITH_SERVER_CHANGES)
+    {
+        cluster.allow_server_changes(of_servers);
+    }
     while let Some(strike) = plan.next_strike().filter(|strike| strike.at < options.time) {
         if !cluster.advance(Time::ZERO + strike.at) {
             return;
@@ -380,6 +392,7 @@ fn play(
             strikes.push(strike.number);
             strike.strike(cluster);
             cluster.disturb_volumes(strike.lasts);
+            cluster.disturb_servers(strike.lasts);
         }
     }
     if cluster.advance(Time::ZERO + options.time) {
@@ -388,9 +401,14 @@ fn play(
         if options.faults.contains(&Fault::CrashAll)
             && !plan.falsifies()
             && !cluster.is_driven_by_application()
-            && dice.chance(WITH_OUTAGE)
         {
-            cluster.play_outage(&mut dice);
+            if dice.chance(WITH_OUTAGE) {
+                cluster.play_outage(&mut dice);
+            } else if options.faults.contains(&Fault::Partition)
+                && dice.chance(WITH_MISTAKEN_RESCUE)
+            {
+                cluster.play_mistaken_rescue(&mut dice);
+            }
         }
         cluster.settle();
         cluster.settle_application();

@@ -9,6 +9,7 @@ mod adopt;
 mod certify;
 mod check;
 mod completions;
+mod declare_restore;
 mod decode;
 mod demo;
 mod fork;
@@ -92,6 +93,7 @@ enum Command {
     Adopt(Box<adopt::AdoptArguments>),
     Certify(certify::CertifyArguments),
     Check(check::CheckArguments),
+    DeclareRestore(declare_restore::DeclareRestoreArguments),
     Fork(fork::ForkArguments),
     Replay(replay::ReplayArguments),
     Sim(sim::SimArguments),
@@ -184,6 +186,7 @@ fn run(command: Command, serving: Option<jetwake_serve::Config>) -> Result<(), F
         Command::Adopt(arguments) => adopt::run(*arguments),
         Command::Certify(arguments) => certify::run(arguments),
         Command::Check(arguments) => check::run(&arguments),
+        Command::DeclareRestore(arguments) => declare_restore::run(&arguments),
         Command::Fork(arguments) => fork::run(&arguments),
         Command::Replay(arguments) => replay::run(arguments),
         Command::Sim(arguments) => sim::run(arguments),

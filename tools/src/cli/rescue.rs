@@ -1,5 +1,5 @@
-//! `jetwake rescue`: lists the groups that cannot elect a leader, and continues them from their best
-//! survivors.
+//! `jetwake rescue`: lists the groups that cannot elect a leader or have two histories, and continues
+//! each from the replica that the operator chooses.
 
 use std::io::Write;
 use std::time::Duration;
@@ -26,25 +26,32 @@ const DECISION_TIMEOUT: Duration = Duration::from_secs(25);
 const RESCUE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum confirmations in one run.
 const MAX_ROUNDS: u32 = 4;
+/// The time after which a group that is still stuck gets the same confirmation again.
+const REPEAT_AFTER: Duration = Duration::from_secs(10);
 
-/// List the groups that have lost their quorum, and continue them from their best survivors.
+/// List the groups that have lost their quorum or have two histories, and continue them.
 ///
-/// Without --confirm nothing changes. Start every server that still has its data first: a rescue
-/// keeps only what the best running replica has. The other replicas set their data aside, and copy the
-/// survivor's.
+/// Without --confirm or --keep nothing changes. Start every server that still has its data first: a
+/// rescue keeps only what one running replica has. The other replicas set their data aside, and copy
+/// that one.
 ///
 /// Name a `jetwake serve` or the NATS server of a leaf with --server, as an operator's user, or a
-/// node's cluster port with --node. The exit status is 1 while a group has no leader.
+/// node's cluster port with --node. The exit status is 1 while a group has no leader, or a conflict.
 #[derive(Args)]
 pub(super) struct RescueArguments {
     /// Only this group: `[ACCOUNT/]STREAM` with its consumers, `STREAM.CONSUMER`, or a plain group. A
     /// stuck meta group is always included, because the others depend on it.
     group: Option<String>,
 
-    /// Rescue the listed groups, and those that turn out to be stuck afterwards.
-    /// Acknowledged messages that no running replica has are lost.
+    /// Continue the listed groups from their best survivors, and those that turn out to be stuck
+    /// afterwards. In a conflict, keep the history that serves. The list says what that loses.
     #[arg(long)]
     confirm: bool,
+
+    /// Continue the listed groups from this server's replicas instead. In a conflict, the history that
+    /// serves stops, and is set aside.
+    #[arg(long, value_name = "SERVER", conflicts_with = "confirm")]
+    keep: Option<String>,
 
     /// Print the server's list as JSON.
     #[arg(long)]
@@ -86,6 +93,14 @@ struct Group {
     survivor: String,
     may_lose: String,
     replicas: Vec<Replica>,
+    conflict: Option<Conflict>,
+}
+
+#[derive(Deserialize)]
+struct Conflict {
+    server: String,
+    keep_may_lose: String,
+    unassigned: bool,
 }
 
 #[derive(Deserialize)]
@@ -127,13 +142,18 @@ enum Connection {
 struct Session {
     connection: Connection,
     group: Option<String>,
+    keep: Option<String>,
 }
 
 impl Session {
     async fn request(&mut self, confirm: bool) -> anyhow::Result<List> {
         // nats-server refuses a quorum of zero, so a list changes nothing there either.
-        let body =
+        let mut body =
             json!({ "quorum_needed": u8::from(confirm), "dry_run": !confirm, "group": self.group });
+        // A server of release 0.3.0 refuses this field, also if it is null.
+        if let Some(server) = self.keep.as_ref().filter(|_| confirm) {
+            body["keep"] = json!(server);
+        }
         let payload = body.to_string().into();
         let response = async {
             anyhow::Ok(match &mut self.connection {
@@ -196,6 +216,36 @@ impl Session {
     }
 }
 
+impl Group {
+    fn describe(&self) -> Vec<String> {
+        let Self { name, kind, survivor, may_lose, replicas, conflict } = self;
+        let mut lines = vec![match conflict {
+            Some(Conflict { server, .. }) => {
+                format!(
+                    "{kind} {name}: conflict: {survivor} serves, and {server} has another history"
+                )
+            }
+            None => format!("{kind} {name}: the best survivor is {survivor}"),
+        }];
+        for replica in replicas {
+            lines.push(format!("  {}: {}", replica.server, replica.describe()));
+        }
+        if let Some(Conflict { server, keep_may_lose, unassigned }) = conflict {
+            lines.push(format!("  --confirm loses {may_lose}"));
+            lines.push(format!("  --keep {server} loses {keep_may_lose}"));
+            if *unassigned {
+                lines.push(format!("  for that, first scale the group up or move it, so that it is on {server} again"));
+            }
+            return lines;
+        }
+        lines.push(format!("  may be lost: {may_lose}"));
+        if replicas.iter().any(|replica| replica.state == "forked") {
+            lines.push("  the histories differ: --keep SERVER keeps that server's, and loses what only the others have".into());
+        }
+        lines
+    }
+}
+
 impl Replica {
     fn describe(&self) -> String {
         let is_damaged = self.state == "intact" && !self.complete;
@@ -222,12 +272,55 @@ impl List {
         self.groups.is_empty() && self.undecided == 0
     }
 
+    fn conflicts(&self) -> impl Iterator<Item = &Conflict> {
+        self.groups.iter().filter_map(|group| group.conflict.as_ref())
+    }
+
+    /// Whether only conflicts remain that the confirmed list did not have.
+    fn has_only_new_conflicts(&self, confirmed: &Self) -> bool {
+        let is_new_conflict = |group: &Group| {
+            let was_listed = |other: &Group| other.name == group.name && other.conflict.is_some();
+            group.conflict.is_some() && !confirmed.groups.iter().any(was_listed)
+        };
+        self.undecided == 0 && self.groups.iter().all(is_new_conflict)
+    }
+
+    /// The next step after a list that changed nothing.
+    fn hint(&self) -> String {
+        let next = match self.conflicts().next() {
+            Some(Conflict { server, .. }) => {
+                format!("add --confirm, or --keep {}", printable(server))
+            }
+            None if self.groups.is_empty() => {
+                "start the missing servers, or try again later".into()
+            }
+            None => "start the missing servers, or add --confirm".into(),
+        };
+        format!("nothing was changed: {next}")
+    }
+
     fn lacks_survivor_of(&self, confirmed: &Self) -> bool {
         confirmed.groups.iter().any(|group| self.unreachable.contains(&group.survivor))
     }
 
+    /// Whether only confirmed groups are stuck, with the same survivors. A server whose meta replica has
+    /// yielded opens its groups again, and they forget the consent.
+    fn repeats(&self, confirmed: &Self) -> bool {
+        let was_confirmed = |group: &Group| {
+            group.conflict.is_none()
+                && confirmed
+                    .groups
+                    .iter()
+                    .any(|other| other.name == group.name && other.survivor == group.survivor)
+        };
+        self.undecided == 0
+            && !self.groups.is_empty()
+            && self.groups.iter().all(was_confirmed)
+            && self.unreachable == confirmed.unreachable
+    }
+
     /// Whether the confirmed rescues have revealed further stuck groups or better survivors. If another
-    /// server has stopped meanwhile, the operator must decide again.
+    /// server has stopped meanwhile, or has returned with another history, the operator must decide again.
     fn follows_from(&self, confirmed: &Self) -> bool {
         let is_new = |group: &Group| {
             !confirmed
@@ -235,8 +328,11 @@ impl List {
                 .iter()
                 .any(|it| it.name == group.name && it.survivor == group.survivor)
         };
+        let was_in_conflict =
+            |server: &str| confirmed.conflicts().any(|other| other.server == server);
         self.undecided == 0
             && self.groups.iter().any(is_new)
+            && self.conflicts().all(|conflict| was_in_conflict(&conflict.server))
             && self.unreachable.iter().all(|it| confirmed.unreachable.contains(it))
     }
 
@@ -246,10 +342,8 @@ impl List {
             return writeln!(out, "{}", self.json);
         }
         let mut lines = Vec::new();
-        for Group { name, kind, survivor, may_lose, replicas } in &self.groups {
-            lines.push(format!("{kind} {name}: the best survivor is {survivor}"));
-            lines.extend(replicas.iter().map(|it| format!("  {}: {}", it.server, it.describe())));
-            lines.push(format!("  may be lost: {may_lose}"));
+        for group in &self.groups {
+            lines.extend(group.describe());
         }
         lines.extend(self.groups.is_empty().then(|| "no group is stuck".into()));
         lines.extend((self.omitted > 0).then(|| format!("and {} more groups", self.omitted)));
@@ -304,21 +398,20 @@ async fn connect(arguments: RescueArguments) -> Result<Connection, Failure> {
 }
 
 pub(super) fn run(arguments: RescueArguments) -> Result<(), Failure> {
-    let (group, confirm, json) = (arguments.group.clone(), arguments.confirm, arguments.json);
+    let (group, keep, json) = (arguments.group.clone(), arguments.keep.clone(), arguments.json);
+    let confirm = arguments.confirm || keep.is_some();
     block_on(async {
-        let mut session = Session { connection: connect(arguments).await?, group };
+        let mut session = Session { connection: connect(arguments).await?, group, keep };
         // While this request waits for servers that have just failed, the groups notice that too.
         session.request(false).await?;
         let list = session.list(DECISION_TIMEOUT, |list| list.undecided == 0).await?;
         session.check_name(&list)?;
         if list.groups.is_empty() || !confirm {
             list.print(json)?;
-            let next = if list.groups.is_empty() { "try again later" } else { "add --confirm" };
-            let hint = format!("nothing was changed: start the missing servers, or {next}");
             return if list.groups.is_empty() && list.undecided == 0 {
                 Ok(())
             } else {
-                Err(anyhow!(hint).into())
+                Err(anyhow!(list.hint()).into())
             };
         }
         let mut rounds = 0;
@@ -326,9 +419,16 @@ pub(super) fn run(arguments: RescueArguments) -> Result<(), Failure> {
             let confirmed = session.request(true).await?;
             confirmed.print(json)?;
             rounds += 1;
-            let goes_on = |list: &List| rounds < MAX_ROUNDS && list.follows_from(&confirmed);
-            let is_over =
-                |list: &List| list.is_done() || list.lacks_survivor_of(&confirmed) || goes_on(list);
+            let since = Instant::now();
+            let goes_on = |list: &List| {
+                let is_forgotten = since.elapsed() >= REPEAT_AFTER && list.repeats(&confirmed);
+                rounds < MAX_ROUNDS && (list.follows_from(&confirmed) || is_forgotten)
+            };
+            let is_over = |list: &List| {
+                list.has_only_new_conflicts(&confirmed)
+                    || list.lacks_survivor_of(&confirmed)
+                    || goes_on(list)
+            };
             let rest = session.list(RESCUE_TIMEOUT, is_over).await?;
             if !goes_on(&rest) {
                 break (confirmed, rest);
@@ -346,6 +446,11 @@ pub(super) fn run(arguments: RescueArguments) -> Result<(), Failure> {
             return Ok(());
         }
         rest.print(json)?;
+        if rest.has_only_new_conflicts(&confirmed) {
+            return Err(
+                anyhow!("these conflicts need another choice: run the command again").into()
+            );
+        }
         Err(anyhow!("not every group has a leader yet: run the command again").into())
     })
 }
@@ -369,5 +474,28 @@ mod tests {
         assert!(list("A", "n2", &[]).follows_from(&confirmed));
         assert!(!list("A", "n1", &["n3"]).follows_from(&confirmed));
         assert!(!list("B", "n1", &["n2", "n3"]).follows_from(&confirmed));
+    }
+
+    #[test]
+    fn a_consent_is_repeated_only_for_the_same_groups_survivors_and_servers() {
+        let confirmed = list("A", "n1", &["n3"]);
+        assert!(list("A", "n1", &["n3"]).repeats(&confirmed));
+        for other in [list("B", "n1", &["n3"]), list("A", "n2", &["n3"]), list("A", "n1", &[])] {
+            assert!(!other.repeats(&confirmed));
+        }
+    }
+
+    #[test]
+    fn a_consent_does_not_extend_to_a_server_that_returns_with_another_history() {
+        let in_conflict = |name: &str, server: &str| {
+            let mut list = list(name, "n1", &[]);
+            let conflict =
+                Conflict { server: server.into(), keep_may_lose: String::new(), unassigned: false };
+            list.groups[0].conflict = Some(conflict);
+            list
+        };
+        assert!(!in_conflict("B", "n3").follows_from(&list("A", "n1", &["n3"])));
+        assert!(!in_conflict("B", "n3").follows_from(&in_conflict("A", "n2")));
+        assert!(in_conflict("B", "n3").follows_from(&in_conflict("A", "n3")));
     }
 }

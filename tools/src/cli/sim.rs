@@ -1,6 +1,6 @@
 //! `jetwake sim`: runs one simulated cluster per seed, on all cores.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{IsTerminal, Write};
@@ -293,6 +293,7 @@ impl Total {
             "events": self.events,
             "failing_seeds": failing,
             "checked_share": self.checked_share(),
+            "exemptions": self.coverage.exemptions().collect::<BTreeMap<_, _>>(),
             "missing_pairs": self.coverage.pairs().missing(),
         })
     }
@@ -574,6 +575,8 @@ fn print(total: &Total, elapsed: Duration, json: bool) -> std::io::Result<()> {
         total.checked_share(),
         columns(total.coverage.acknowledged().collect()),
     );
+    let exemptions = columns(total.coverage.exemptions().collect());
+    let _ = writeln!(text, "exemptions from the rules:\n{exemptions}");
     let missing = total.missing();
     if !missing.is_empty() {
         let _ = writeln!(text, "states not reached (untested): {}", missing.join(", "));

@@ -162,6 +162,10 @@ pub(super) fn consumer_op(message: &Message) -> Outcome {
             .with("step", "reserve")
             .with("sseq", sequence(stream))
             .with("ts", signed(timestamp)),
+        ConsumerOp::Passed { stream, timestamp } => decoded
+            .with("step", "passed")
+            .with("sseq", sequence(stream))
+            .with("ts", signed(timestamp)),
         ConsumerOp::KeepKey { stream, .. } => {
             decoded.with("step", "keep_key").with("sseq", sequence(stream))
         }

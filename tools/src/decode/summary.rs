@@ -48,6 +48,7 @@ pub(super) fn consumer_step(step: &ConsumerOp) -> String {
         ConsumerOp::Defer { stream } => format!("deferral of message {stream}"),
         ConsumerOp::Reserve { stream, .. } => format!("reservation of message {stream}"),
         ConsumerOp::Unreserve { stream, .. } => format!("unused reservation of message {stream}"),
+        ConsumerOp::Passed { stream, .. } => format!("passed message {stream}"),
         ConsumerOp::KeepKey { stream, .. } => format!("key of removed message {stream}"),
         ConsumerOp::ParkLetter { stream } => format!("parked letter of message {stream}"),
         ConsumerOp::DropLetter { stream } => format!("dropped letter of message {stream}"),

@@ -135,6 +135,7 @@ impl Bypass {
             | Command::Reopen(group) => inner.note_change(*group, ALL),
             Command::EraseGroup(_)
             | Command::Reinstate(_)
+            | Command::CutStream { .. }
             | Command::SetAsideIfWritten { .. }
             | Command::SetAsideUnassigned { .. } => inner.barrier = inner.queued,
             _ => {}

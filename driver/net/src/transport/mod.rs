@@ -49,7 +49,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use jetwake::command::Destination;
 use jetwake::ids::PeerId;
-use jetwake::sorted::SortedMap;
+use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::subject::Subject;
 use thiserror::Error;
 use tokio::sync::{mpsc, watch};
@@ -241,6 +241,8 @@ struct Shared {
     peers: watch::Sender<SortedMap<PeerId, Arc<PeerLink>>>,
     /// The names of all peers, including those reached through a NATS server.
     peer_names: watch::Sender<Vec<String>>,
+    /// The peers whose hosts have refused a connection since the start.
+    refusing: watch::Sender<SortedSet<PeerId>>,
     dials_peers: bool,
     drops: Arc<Drops>,
     inbound: mpsc::Sender<Inbound>,
@@ -256,6 +258,7 @@ struct Shared {
 pub struct Transport {
     shared: Arc<Shared>,
     peer_names: watch::Receiver<Vec<String>>,
+    refusing: watch::Receiver<SortedSet<PeerId>>,
     nats: Option<Arc<nats::PeersLink>>,
     clients: Option<nats::ClientsLink>,
     local: Option<Box<dyn LocalClients>>,
@@ -316,6 +319,7 @@ impl Transport {
             hello: Hello { name, cluster, role: Role::Peer, largest: bounds.peer_message },
             peers: watch::Sender::default(),
             peer_names: watch::Sender::default(),
+            refusing: watch::Sender::default(),
             dials_peers: way == PeerTransport::Direct,
             drops: Arc::default(),
             security: watch::Sender::new(security),
@@ -326,6 +330,7 @@ impl Transport {
             routes: std::sync::OnceLock::new(),
             routed: routes::Routed::default(),
         });
+        let refusing = shared.refusing.subscribe();
         shared.form(|_, _| ()).unwrap_or_else(|| shared.set_peers(peers));
         let mut peer_names = shared.peer_names.subscribe();
         peer_names.mark_changed();
@@ -369,6 +374,7 @@ impl Transport {
         let transport = Self {
             shared,
             peer_names,
+            refusing,
             nats,
             clients: None,
             local: None,

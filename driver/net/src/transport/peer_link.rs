@@ -146,6 +146,9 @@ impl PeerLink {
             let attempt = timeout(bounds.handshake, self.dial(shared)).await;
             let was_down = matches!(&attempt, Ok(Err(ConnectionError::Io(error)))
                 if error.kind() == std::io::ErrorKind::ConnectionRefused);
+            if was_down {
+                shared.refusing.send_if_modified(|peers| peers.insert(self.id));
+            }
             match attempt.unwrap_or(Err(ConnectionError::Silent(bounds.handshake))) {
                 Ok((dialed, proof)) => {
                     tracing::info!(target: LOG, peer = self.name, address = self.address, "connected");

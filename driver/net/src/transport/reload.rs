@@ -33,6 +33,15 @@ impl Transport {
         changed.then(|| self.peer_names.borrow_and_update().clone())
     }
 
+    /// Returns the peers whose hosts have refused a connection since the start, whenever there is a new one.
+    /// Each is an [`Event::ConnectionRefused`](jetwake::Event::ConnectionRefused).
+    pub fn refusing_peers(&mut self) -> Vec<PeerId> {
+        match self.refusing.has_changed() {
+            Ok(true) => self.refusing.borrow_and_update().iter().copied().collect(),
+            _ => Vec::new(),
+        }
+    }
+
     /// The names and addresses of the peers that this node dials.
     pub fn peer_addresses(&self) -> BTreeMap<String, String> {
         self.shared.peer_addresses()

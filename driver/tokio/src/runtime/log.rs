@@ -1,6 +1,6 @@
 //! The log lines for the node's reports.
 
-use jetwake::command::{Report, Role};
+use jetwake::command::{Conflict, Report, Role};
 use jetwake::ids::{GroupId, PeerId, Sequence, Term};
 use jetwake::node::names::{Kind, Named, Names};
 use jetwake::status::Unfit;
@@ -76,6 +76,14 @@ pub(super) fn report(names: &Names, group: Option<GroupId>, in_memory: bool, rep
             log!(error, %first, %last, "replicas differ: repairing these messages on {wrong}");
         }
         Report::Stuck(why) | Report::SetAside(why) => log!(error, "{}", readable(why)),
+        Report::Conflict(Conflict { own, serving, leader, .. }) => {
+            let leader = names.server(*leader);
+            log!(
+                error,
+                "conflict: this replica ends at {own}, and the history on {leader} at {serving}"
+            );
+        }
+        Report::WentBack(what) => log!(warn, "{}", readable(what)),
         Report::Rescued { last, .. } => {
             log!(warn, %last, "rescued: the group continues from this replica")
         }

@@ -84,6 +84,10 @@ pub(crate) struct Record {
     pub(crate) meta_forked_at: Option<Time>,
     /// The committed members of the meta group when the server last followed its leader.
     pub(crate) members: Vec<PeerId>,
+    /// Whether the last run is missing from `own`, because it had written nothing after a peer's message.
+    /// An only replica may still have taken writes in it. If set, it is one byte after the other fields.
+    #[serde(skip)]
+    pub(crate) ran_alone: bool,
 }
 
 /// What a server stores about one peer.
@@ -120,11 +124,14 @@ impl Comparison {
 
 impl Record {
     pub(crate) fn to_bytes(&self) -> Bytes {
-        postcard::to_allocvec(&(VERSION, self)).unwrap_or_default().into()
+        let mut bytes = postcard::to_allocvec(&(VERSION, self)).unwrap_or_default();
+        bytes.extend(self.ran_alone.then_some(1));
+        bytes.into()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        postcard::from_bytes(bytes.strip_prefix(&[VERSION])?).ok()
+        let (record, rest) = postcard::take_from_bytes(bytes.strip_prefix(&[VERSION])?).ok()?;
+        Some(Self { ran_alone: rest.first() == Some(&1), ..record })
     }
 }
 
@@ -170,10 +177,15 @@ mod tests {
             cut_off: Some(Time::from_nanos(9)),
             meta_forked_at: Some(Time::from_nanos(4)),
             members: vec![peer],
+            ran_alone: false,
         };
         let bytes =
             [&[1], history, &[1], &id, history, &[7, 1, 1, 8, 1], &id, &[1, 1, 9, 1, 4, 1], &id]
                 .concat();
+        assert_eq!(record.to_bytes(), bytes);
+        assert_eq!(Record::decode(&bytes).as_ref(), Some(&record));
+
+        let (record, bytes) = (Record { ran_alone: true, ..record }, [&bytes[..], &[1]].concat());
         assert_eq!(record.to_bytes(), bytes);
         assert_eq!(Record::decode(&bytes), Some(record));
     }

@@ -193,7 +193,7 @@ impl Control {
             Self::MetaRead(sender, to, read) => postcard::to_allocvec(&(sender, to, read)).ok(),
             Self::Server(server) => serde_json::to_vec(server).ok(),
             Self::Pulse(sender, pulse) => postcard::to_allocvec(&(sender, pulse)).ok(),
-            Self::Recovery(sender, step) => postcard::to_allocvec(&(sender, step)).ok(),
+            Self::Recovery(sender, message) => message.encode(*sender).ok(),
             Self::Vitals(sender, pulse, vitals) => {
                 postcard::to_allocvec(&(sender, pulse)).and_then(|it| vitals.encode(it)).ok()
             }
@@ -227,9 +227,8 @@ impl Control {
                     _ => Ok(Self::Vitals(sender, pulse, Vitals::decode(rest)?)),
                 })
             }
-            Channel::Recovery => {
-                postcard::from_bytes(payload).map(|(sender, step)| Self::Recovery(sender, step))
-            }
+            Channel::Recovery => RecoveryMessage::decode(payload)
+                .map(|(sender, message)| Self::Recovery(sender, message)),
             Channel::Server if payload.len() > MAX_REPORT_BYTES => {
                 let (limit, found) = (MAX_REPORT_BYTES as u64, payload.len() as u64);
                 return Err(error(Fault::TooLarge { limit, found }));

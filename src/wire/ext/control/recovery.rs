@@ -28,6 +28,49 @@ pub(crate) enum Step {
     Stuck { nonce: u64, ticket: u64, list: String },
     /// An operator has agreed to the rescue of the groups in that response.
     Confirm { ticket: u64 },
+    /// An operator has chosen the recipient's replicas as the survivors of the groups in that response.
+    Keep { ticket: u64 },
+    /// The sender's history rivals the one that the recipient serves in this term, so the recipient stops.
+    Contest { group: String, term: Term },
+}
+
+impl Step {
+    /// The name of the group that it concerns, unless it concerns a whole server.
+    pub(crate) fn group(&self) -> Option<&str> {
+        match self {
+            Self::Poll(Poll { group, .. })
+            | Self::State { group, .. }
+            | Self::Campaign { group }
+            | Self::Superseded { group, .. }
+            | Self::Contest { group, .. } => Some(group),
+            Self::Survey { .. } | Self::Stuck { .. } | Self::Confirm { .. } | Self::Keep { .. } => {
+                None
+            }
+        }
+    }
+}
+
+impl RecoveryMessage {
+    /// Encodes the message. A state is followed by its [`Provenance`], which release 0.3.0 ignores.
+    pub(super) fn encode(&self, sender: PeerId) -> postcard::Result<Vec<u8>> {
+        let bytes = postcard::to_allocvec(&(sender, self))?;
+        match &self.0 {
+            Step::State { replica: Replica { provenance: Some(provenance), .. }, .. } => {
+                postcard::to_extend(provenance, bytes)
+            }
+            _ => Ok(bytes),
+        }
+    }
+
+    pub(super) fn decode(payload: &[u8]) -> postcard::Result<(PeerId, Self)> {
+        let ((sender, mut message), rest) = postcard::take_from_bytes::<(PeerId, Self)>(payload)?;
+        if let Step::State { replica, .. } = &mut message.0
+            && !rest.is_empty()
+        {
+            replica.provenance = Some(postcard::from_bytes(rest)?);
+        }
+        Ok((sender, message))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,6 +140,37 @@ pub(crate) struct Replica {
     /// Whether its log and its state machine are readable and complete.
     pub(crate) is_complete: bool,
     pub(crate) stream: Option<Messages>,
+    /// `None` from a server of release 0.3.0.
+    #[serde(skip)]
+    pub(crate) provenance: Option<Provenance>,
+}
+
+/// The term and index of a record. Within one history, the greater is the newer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct LogPoint {
+    pub(crate) term: Term,
+    pub(crate) index: Index,
+}
+
+/// What a replica knows of its history, for a meeting with another.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Provenance {
+    /// No client has written to its log after this record.
+    pub(crate) written: LogPoint,
+    /// Whether it leads, or did so until it met another history a moment ago.
+    pub(crate) leads: bool,
+    /// Whether its own disk went back in time.
+    pub(crate) is_restored: bool,
+    /// Whether an operator has declared that.
+    pub(crate) is_declared: bool,
+    /// Whether it may be set aside without further consent.
+    pub(crate) is_expendable: bool,
+    /// Whether it takes writes, or did so until it met another history a moment ago.
+    pub(crate) has_served: bool,
+    /// The record through which it continues the history that it left, by a rescue or a restore.
+    pub(crate) kept: Option<LogPoint>,
+    /// The record through which its rescue has given up the recipient's log.
+    pub(crate) overruled: Option<LogPoint>,
 }
 
 /// The messages in a stream's replica.
@@ -144,7 +218,7 @@ pub(crate) struct ListedCopy {
     pub(crate) last_seq: u64,
 }
 
-/// A group that needs a rescue. In a response to an operator, the field names are JSON keys.
+/// A group that needs a rescue, or has a conflict. In a response to an operator, the field names are JSON keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StuckGroup {
     pub(crate) name: String,
@@ -153,6 +227,18 @@ pub(crate) struct StuckGroup {
     pub(crate) survivor: String,
     pub(crate) may_lose: String,
     pub(crate) replicas: Vec<StuckReplica>,
+    /// The replica that waits while `survivor` serves another history.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) conflict: Option<ListedConflict>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ListedConflict {
+    pub(crate) server: String,
+    /// What the group loses if it continues from that server.
+    pub(crate) keep_may_lose: String,
+    /// Whether the group has left that server, and so cannot continue from it.
+    pub(crate) unassigned: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -163,4 +249,25 @@ pub(crate) struct StuckReplica {
     pub(crate) last_index: Index,
     pub(crate) messages: Option<u64>,
     pub(crate) last_seq: Option<u64>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_provenance_follows_the_state_that_the_previous_release_reads() {
+        let point = LogPoint { term: Term::new(3), index: Index::new(7) };
+        let past =
+            Provenance { written: point, leads: true, kept: Some(point), ..Provenance::default() };
+        let sender = PeerId::from_name("n1");
+        let state = |provenance| {
+            let replica = Replica { provenance, ..Replica::default() };
+            RecoveryMessage(Step::State { group: "G".into(), nonce: 1, replica })
+        };
+        let [old, new] = [None, Some(past)].map(|past| state(past).encode(sender).unwrap());
+        assert_eq!(new, [&old[..], &[3, 7, 1, 0, 0, 0, 0, 1, 3, 7, 0]].concat());
+        assert_eq!(RecoveryMessage::decode(&old), Ok((sender, state(None))));
+        assert_eq!(RecoveryMessage::decode(&new), Ok((sender, state(Some(past)))));
+    }
 }

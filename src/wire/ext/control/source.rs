@@ -60,8 +60,8 @@ pub struct Request {
     pub holder: Holder,
     /// The sequence through which the link's stream has committed what it wants.
     pub committed: Sequence,
-    /// The sequence and the timestamp of a mirror's newest message. It follows the request as an
-    /// empty message, which nodes of the previous release ignore.
+    /// The sequence and the timestamp of the newest message that the link has copied. It follows the
+    /// request as an empty message. Those before it name older messages that the link has copied.
     #[serde(skip)]
     pub newest: Option<(Sequence, i64)>,
 }
@@ -86,7 +86,8 @@ pub enum Exchange {
     Request(Request),
     /// The origin responds with messages.
     Batch(Batch),
-    /// The sender no longer serves the origin, or cannot read it.
+    /// The sender no longer serves the origin, or cannot read it. If the origin went back, four empty
+    /// messages follow, whose sequences say where it has left the link's history.
     Unavailable(Ticket, Option<String>),
     /// The origin has this identity, which includes another incarnation than the request's.
     Identity(Ticket, String),

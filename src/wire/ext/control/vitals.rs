@@ -84,7 +84,9 @@ impl Revision {
     pub(crate) const HOLDS: Self = Self(2);
     /// Consumer operation 242, and the kept keys in a consumer's snapshot.
     pub(crate) const KEPT_KEYS: Self = Self(3);
-    pub(crate) const CURRENT: Self = Self::KEPT_KEYS;
+    /// Consumer operation 241, the trail in a consumer's snapshot, and the cut of a mirror.
+    pub(crate) const TRAILS: Self = Self(4);
+    pub(crate) const CURRENT: Self = Self::TRAILS;
 }
 
 impl Vitals {

@@ -43,12 +43,10 @@ fn applies(
     scene: &Scene<'_>,
 ) -> Result<(), String> {
     let Some((known, log)) = scene.log(machine, group) else { return Ok(()) };
-    for index in known.committed_through().next().get()..=through.get() {
+    // A snapshot covers the earlier records, which had nothing to apply.
+    let first = known.committed_through().next().max(log.base().next().min(through));
+    for index in first.get()..=through.get() {
         let index = Index::new(index);
-        if index <= log.base() && index < through {
-            // A snapshot covers the record, and it had nothing to apply.
-            continue;
-        }
         // An impaired member discards its log. A record that changed no message shows only in a later mark.
         let discarded = || {
             let mut records = known.records_at(index).iter().filter(|_| log.is_impaired());

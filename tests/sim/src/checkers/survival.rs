@@ -1,8 +1,8 @@
 //! The rules that hold whatever the disks have lost: a committed message stays for as long as a
 //! member has an intact copy, and no sequence is assigned twice.
 //!
-//! Only a fault can end that obligation, by destroying the last copy. A message that the nodes
-//! discard themselves is still owed. In a plain group, entries take the place of messages.
+//! A record's removal ends that obligation, and so does a fault that destroys the last copy. A message
+//! that the nodes discard in any other way is still owed. In a plain group, entries take the place of messages.
 
 use bytes::Bytes;
 use jetwake::command::StoreChange;
@@ -41,6 +41,8 @@ pub(crate) struct Item {
     digest: Option<u64>,
     pub(crate) bytes: Bytes,
     pub(crate) debt: Debt,
+    /// Whether a replica has removed it while it applied a record.
+    pub(crate) is_removed: bool,
 }
 
 /// The intact data of one replica.
@@ -121,6 +123,7 @@ impl Survival {
         for (first, last) in removed.iter().filter(|(first, last)| first <= last) {
             for place in self.places.range(first.get()..=last.get()).flat_map(|(_, it)| it) {
                 self.items[*place].debt = Debt::Nothing;
+                self.items[*place].is_removed = true;
             }
         }
         let Some((block, places)) = records::appended(change) else { return Vec::new() };
@@ -139,7 +142,14 @@ impl Survival {
             }
             known.push(self.items.len());
             let (sequence, digest) = (Some(place.sequence), log.digest(index));
-            self.items.push(Item { sequence, index, digest, bytes, debt });
+            self.items.push(Item {
+                sequence,
+                index,
+                digest,
+                bytes,
+                debt,
+                is_removed: mark.only_added,
+            });
         }
         reused
     }
@@ -153,7 +163,8 @@ impl Survival {
         };
         if !entries.is_empty() && !known.iter().any(|at| is_same(&self.items[*at])) {
             known.push(self.items.len());
-            let item = |bytes| Item { sequence: None, index, digest, bytes, debt };
+            let item =
+                |bytes| Item { sequence: None, index, digest, bytes, debt, is_removed: false };
             self.items.extend(entries.iter().cloned().map(item));
         }
     }

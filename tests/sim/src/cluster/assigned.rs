@@ -17,6 +17,7 @@ use crate::administration::NAMES;
 use crate::assets::{self, Asset, Assets};
 use crate::checkers::{Seen, erased_for_cause};
 use crate::client::ClientPlan;
+use crate::coverage::waived;
 use crate::history::History;
 use crate::jetstream::plan::BUFFER;
 use crate::ledger;
@@ -151,6 +152,7 @@ impl Cluster {
             .filter(|_| leads)
         {
             if !groups.contains(&group) && !self.assigned.gone.contains(&group) {
+                self.coverage.count(waived::META_VIEW);
                 self.assigned.orphans.insert(group);
                 self.end_asset(&self.numbers.name(group));
                 self.worsen(group, Harm::Lossy);
@@ -160,6 +162,7 @@ impl Cluster {
             {
                 // The meta group has lost the deletion, after which replicas may have been erased.
                 self.losses[group.0 as usize].forgive();
+                self.extend_consent(group);
                 self.worsen(group, Harm::Forgotten);
             }
         }
@@ -240,6 +243,7 @@ impl Cluster {
             && !orphans.contains(&group)
         {
             // The meta group may have lost the deletion, after which replicas were erased.
+            self.extend_consent(group);
             self.worsen(group, Harm::Forgotten);
         }
         self.disks[machine.0].begin(group);

@@ -12,6 +12,7 @@ use crate::checkers::{as_the_log_says, refused_for_cause};
 use crate::ledger;
 use crate::network::Machine;
 use crate::numbers::Member;
+use crate::records::INCARNATION_SHIFT;
 use crate::reference::Reference;
 
 /// The rule that a replica has the messages that result from its log.
@@ -48,6 +49,10 @@ impl Cluster {
             }
             let Some(reference) = &mut self.histories[at].reference else { continue };
             let applied = node.applied(group).unwrap_or_default();
+            if applied.get() >> INCARNATION_SHIFT > reference.applied().get() >> INCARNATION_SHIFT {
+                // A rescue in memory is complete before its report is performed, which ends this history.
+                continue;
+            }
             while reference.applied() < applied {
                 let index = reference.applied().next();
                 let log = self.disks[machine.0].log(group);

@@ -295,6 +295,11 @@ impl Cluster {
                 let cut =
                     self.network.is_cut(machine, other) && self.network.is_cut(other, machine);
                 let reaches = self.processes[other.0].is_up() && !cut;
+                let is_refused = !self.processes[other.0].is_up() && !cut;
+                let told = &mut self.processes[machine.0].told_refused[other.0];
+                if is_refused && !std::mem::replace(told, true) {
+                    self.deliver(machine, Event::ConnectionRefused(self.peers[other.0]));
+                }
                 let told = &mut self.processes[machine.0].told_connected[other.0];
                 if *told != reaches {
                     *told = reaches;

@@ -12,7 +12,7 @@ use jetwake::node::Node;
 use jetwake::options::{ClientOptions, Options, ServerOptions};
 use jetwake::sorted::SortedSet;
 use jetwake::status::Work;
-use jetwake::time::Duration;
+use jetwake::time::{Duration, Time};
 
 use super::engine::Engines;
 use super::{Cluster, Due};
@@ -270,6 +270,7 @@ impl Cluster {
         let mut setup = jetwake::Setup::default();
         setup.options = driver.options.clone();
         setup.generations = Some(self.disks[machine.0].generations.clone());
+        setup.cuts_streams = true;
         (setup.silence, setup.resident_messages) = (Some(driver.watching.1), Some(driver.resident));
         if matches!(self.setup.groups[0], GroupKind::Meta(_)) {
             setup.sharding.count = 1 + driver.shard_dice.place(4);
@@ -403,10 +404,7 @@ impl Cluster {
             }
             Fault::Crash if dice.chance(500_000) => {
                 let at = self.now + dice.duration(&(Duration::ZERO..lasts));
-                hosts[victim.0].is_lame = true;
-                self.note(Some(victim), "orderly stops");
-                self.deliver(victim, Event::LameDuck);
-                self.agenda.put(at, Due::Driver(victim, Step::Stop(lasts)));
+                self.begin_lame_duck(victim, at, lasts);
                 true
             }
             Fault::SlowDisk => {
@@ -495,6 +493,16 @@ impl Cluster {
                 self.agenda.put(self.now + VERIFY, Due::Driver(machine, step));
             }
         }
+    }
+
+    /// Puts a running machine in lame duck mode until it stops, at `until` and for `downtime`.
+    pub(super) fn begin_lame_duck(&mut self, machine: Machine, until: Time, downtime: Duration) {
+        let is_up = self.is_up(machine);
+        let Some(driver) = self.driver.as_mut().filter(|_| is_up) else { return };
+        driver.hosts[machine.0].is_lame = true;
+        self.note(Some(machine), "orderly stops");
+        self.deliver(machine, Event::LameDuck);
+        self.agenda.put(until, Due::Driver(machine, Step::Stop(downtime)));
     }
 
     /// Completes an orderly stop, if one has begun.

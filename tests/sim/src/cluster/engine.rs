@@ -189,6 +189,7 @@ impl Cluster {
             Command::ListCopies
             | Command::Reinstate(_)
             | Command::Reopen(_)
+            | Command::CutStream { .. }
             | Command::SetAsideIfWritten { .. }
             | Command::SetAsideUnassigned { .. } => (Step::Report, Duration::ZERO),
             _ => return,

@@ -22,6 +22,7 @@ use crate::checkers::{
     as_the_log_says, batches_whole, budget_at_zero, dedupe_kept, deletes_identical, no_duplicates,
 };
 use crate::client::told;
+use crate::coverage::waived;
 use crate::history::History;
 use crate::network::Machine;
 use crate::plain::PlainMachine;
@@ -116,7 +117,11 @@ impl Cluster {
             let contents = self.read_all(machine, group).map_err(|what| (PROGRESS, what))?;
             let state = self.read_state(machine, group).map_err(|what| (PROGRESS, what))?;
             let (state, digest) = state;
+            self.check_custody(machine, group, &contents)?;
             self.check_served(machine, group, &contents)?;
+            if replicas.is_empty() {
+                self.count_releases(group, &contents);
+            }
             if let Some(reference) = self.reference(group).filter(|_| !self.is_exempt(group)) {
                 as_the_log_says::check_read(machine, &contents, reference)
                     .map_err(|what| (bounded::RULE, format!("{group}: {what}")))?;
@@ -125,6 +130,8 @@ impl Cluster {
             }
             replicas.push(Replica { machine, contents, state, digest });
         }
+        let may_be_lossy = self.copies_lossy_stream(group);
+        self.coverage.add(waived::REPEATED_COPIES, may_be_lossy.into());
         for replica in &replicas {
             let history = &self.histories[group.0 as usize];
             // JetStream clients keep their own history.
@@ -133,7 +140,6 @@ impl Cluster {
                     .map_err(|what| (KEPT, what))?;
             }
             let contents = self.without_destroyed(group, &replica.contents);
-            let may_be_lossy = self.copies_lossy_stream(group);
             no_duplicates::check_sourced(replica.machine, &contents, may_be_lossy)
                 .map_err(|what| ("no message is held twice", what))?;
             check_batches(replica, history).map_err(|what| ("batches are whole", what))?;

@@ -1,6 +1,7 @@
 //! Tracks what faults have destroyed of each group, and which rules still apply to it.
 //!
-//! Invariant: every judgement here comes from the contents of the disks, not from a node's status.
+//! The judgements here come from the contents of the disks, which include the nodes' own marks. The rule
+//! in `custody` uses none of those.
 
 use std::ops::RangeInclusive;
 
@@ -11,6 +12,7 @@ use jetwake::ids::{GroupId, Index, Sequence, Term};
 use jetwake::sorted::{SortedMap, SortedSet};
 
 use super::Cluster;
+use super::custody::{Custody, Publish};
 use crate::checkers::acked_kept::Contents;
 use crate::checkers::committed_stays::touched;
 use crate::checkers::survival::{Copies, Debt, Item, ONCE, SURVIVES, Survival};
@@ -45,7 +47,8 @@ pub(super) enum Harm {
 pub(super) struct Losses {
     pub(super) harm: Harm,
     pub(super) in_memory: bool,
-    survival: Survival,
+    pub(super) survival: Survival,
+    pub(super) custody: Custody,
     leaders: SortedMap<Term, Machine>,
     /// The sequences of the messages that no member could read at some time.
     pub(super) destroyed: Vec<Sequence>,
@@ -73,6 +76,7 @@ pub(super) struct Exposed {
     machine: Machine,
     pub(super) group: GroupId,
     held: Vec<usize>,
+    readable: SortedSet<Publish>,
     /// The members in its incarnation or a later one.
     members: Vec<Machine>,
     is_sole: bool,
@@ -338,6 +342,7 @@ impl Cluster {
             machine,
             group,
             held,
+            readable: self.readable_on(machine, group),
             members: voters.iter().filter(is_current).collect(),
             is_sole,
             is_unreplicated: is_sole || voters.iter().count() == 1,
@@ -348,6 +353,8 @@ impl Cluster {
     /// Ends the debts for the messages whose last copy was on this replica, and is gone.
     pub(super) fn release(&mut self, exposed: &Exposed) {
         let Exposed { machine, group, .. } = *exposed;
+        let holders = exposed.members.iter().copied().chain([machine]);
+        self.note_destroyed(group, exposed.readable.clone(), holders);
         let copies = |at: &Machine| Copies::on(&self.disks[at.0], group);
         let left: Vec<_> = exposed.members.iter().chain([&machine]).filter_map(copies).collect();
         let mut lost = 0;
@@ -448,7 +455,7 @@ impl Cluster {
                         format!("{first} and {machine} both lead term {term} of {group}"),
                     );
                 }
-                self.coverage.add("elections won by former members", is_former.into());
+                self.coverage.add(waived::FORMER_LEADERS, is_former.into());
                 if !self.is_followed(machine, group) {
                     self.suspend_rules(group);
                 }
@@ -456,6 +463,12 @@ impl Cluster {
             }
             (Command::Report { report: Report::Role { role: Role::Candidate, .. }, .. }, _) => {
                 self.note_blind_founding(machine, group);
+            }
+            (Command::Report { report: Report::WentBack(what), .. }, _) => {
+                self.note_going_back(machine, group, what);
+            }
+            (Command::Report { report: Report::Conflict(_), .. }, _) => {
+                self.check_conflict(machine, group);
             }
             (Command::Report { report: Report::Rescued { .. }, .. }, _) => {
                 self.note_revived(machine, group);
@@ -477,12 +490,28 @@ impl Cluster {
         }
     }
 
+    /// Checks that a reader goes back only with a stream that has lost messages, and follows it there.
+    fn note_going_back(&mut self, machine: Machine, reader: GroupId, what: &str) {
+        self.coverage.count("readers that went back");
+        if !self.reads_lossy_stream(reader) {
+            self.violate(
+                "a reader goes back only with its stream",
+                format!("{machine}, {reader}: {what}"),
+            );
+        }
+        match &self.groups[reader.0 as usize] {
+            GroupKind::Stream(config) if config.mirror.is_some() => self.allow_cut(reader),
+            GroupKind::Stream(_) => {}
+            _ => self.worsen(reader, Harm::Lossy),
+        }
+    }
+
     /// Judges a second message with one sequence. A survivor keeps its last records, although
     /// another leader of the old incarnation may replace them. Nothing else may cause that.
     fn check_reuse(&mut self, machine: Machine, group: GroupId, sequence: Sequence, index: Index) {
         let newest = self.machines().into_iter().map(|at| self.incarnation(at, group)).max();
         if Some(index.get() >> INCARNATION_SHIFT) < newest {
-            self.coverage.count("sequences that a survivor kept");
+            self.coverage.count(waived::KEPT_SEQUENCES);
             self.histories[group.0 as usize].dispute(sequence);
         } else {
             self.violate(ONCE, format!("{machine} stores another message {sequence} of {group}"));
@@ -530,6 +559,11 @@ impl Cluster {
     fn note_members(&mut self, group: GroupId, members: &[Machine]) {
         let is_corrupt = |at: &Machine| self.disks[at.0].is_corrupt(group);
         if members.iter().all(is_corrupt) {
+            self.coverage.count(waived::LAST_COPY_LEFT);
+            // The harness has damaged every copy that it asked the group to keep.
+            let machines = self.machines().into_iter();
+            let readable = machines.flat_map(|at| self.readable_on(at, group)).collect();
+            self.note_destroyed(group, readable, members.iter().copied());
             self.owe_only_copies(group, members, Debt::Nothing);
             self.worsen(group, Harm::Lossy);
             members.iter().for_each(|at| self.note_corrupt_copies(*at, group, members));
@@ -558,14 +592,16 @@ impl Cluster {
         let applied = disk.store(group).and_then(|it| it.mark()).unwrap_or_default().applied;
         let lacks_nothing =
             |log: &Log| log.has_all_files() && log.corrupt().all(|at| is_unaware || at <= applied);
-        if self.operator.confirmed.contains(&group) {
+        if self.has_consent(group) {
             self.coverage.count("groups rescued");
             self.coverage.add(waived::NEW_PLAIN_GROUP, self.may_be_lost_plain_group(group).into());
             self.interrupt_rescue(survivor);
         } else if self.is_in_memory(group) {
-            self.coverage.count("groups in memory that went on");
-        } else if self.machines().into_iter().any(|at| self.is_displaced(at, group)) {
-            self.coverage.count("groups that went on from restored disks");
+            self.coverage.count(waived::IN_MEMORY);
+        } else if self.has_declaration(group) {
+            self.coverage.count("groups that went on from declared restores");
+        } else if members.len() == 1 {
+            self.coverage.count(waived::ONLY_MEMBER);
         } else if members.len() == 2
             && members.contains(&survivor)
             && disk.durable_log(group).is_some_and(lacks_nothing)
@@ -676,6 +712,7 @@ impl Cluster {
     /// Notes that an operator can still read what a replica has.
     pub(super) fn note_set_aside(&mut self, machine: Machine, group: GroupId) {
         self.losses[group.0 as usize].blind_founder.take_if(|it| *it == machine);
+        self.release_replaced(machine, group);
         if self.healed && self.names_itself(machine, group) {
             self.losses[group.0 as usize].rejoining.push(machine);
         }

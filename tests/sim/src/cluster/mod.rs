@@ -12,6 +12,7 @@ mod checkpoint;
 mod clients;
 mod control;
 mod corruption;
+mod custody;
 pub(crate) mod driver;
 mod engine;
 mod falsify;
@@ -32,6 +33,7 @@ mod rescue;
 mod restores;
 mod resumption;
 mod scale;
+mod servers;
 mod set_aside;
 mod settle;
 mod sleep;
@@ -115,6 +117,7 @@ pub struct Cluster {
     permits: permits::Permits,
     operator: rescue::Operator,
     restores: restores::Restores,
+    servers: servers::Servers,
     /// The machines whose disks hang, each with the steps that wait for it.
     hung: SortedMap<Machine, Vec<Due>>,
     /// The time at which the last replayed or delayed message arrives.
@@ -194,6 +197,7 @@ enum Due {
         record: bytes::Bytes,
     },
     OperatorActs,
+    Servers,
     Links,
     Members(Scale),
     LeftBehind(Box<left_behind::LeftBehind>),
@@ -284,6 +288,7 @@ impl Cluster {
             permits: SortedMap::new(),
             operator: rescue::Operator::default(),
             restores: restores::Restores::default(),
+            servers: servers::Servers::default(),
             hung: SortedMap::new(),
             failed_disks: SortedSet::new(),
             last_replay: Time::ZERO,
@@ -478,6 +483,7 @@ impl Cluster {
                 self.review_restores();
                 self.deliver(machine, Event::GenerationsStored);
             }
+            Due::Servers => self.step_servers(),
             Due::OperatorActs => self.operator_acts(),
             Due::Disk { machine, work, .. } => {
                 let done = self.disks[machine.0].done(self.now, work);

@@ -159,6 +159,7 @@ impl Cluster {
                 self.agenda.put(at, Due::Generations { machine, incarnation, record });
             }
             Command::SetAside(group) => self.set_aside(machine, group),
+            Command::CutStream { name, after } => self.cut_stream(machine, name, after),
             Command::SetAsideIfWritten { name, since } => {
                 self.set_aside_if_written(machine, name, since)
             }

@@ -1,18 +1,19 @@
-//! The operator who rescues stuck groups once the faults are over.
+//! The operator who rescues stuck groups and ends conflicts once the faults are over.
 //!
 //! Invariant: the operator confirms a rescue only where the disks show that the group cannot recover
-//! by itself. Any other group that stays stuck fails the run.
+//! by itself, or by mistake in a partition. Any other group that stays stuck fails the run.
 
 use jetwake::command::{Answer, Role};
 use jetwake::event::Request;
 use jetwake::ids::{GroupId, RequestId};
-use jetwake::sorted::{SortedMap, SortedSet};
+use jetwake::sorted::SortedMap;
 use jetwake::time::{Duration, Time};
 use serde_json::Value;
 
 use super::perform::CONTRACT;
 use super::{Cluster, Due};
-use crate::dice::Dice;
+use crate::coverage::waived;
+use crate::dice::{Dice, PerMillion};
 use crate::network::Machine;
 use crate::pairs::Hazard;
 use crate::process::Doom;
@@ -20,6 +21,10 @@ use crate::record::Kind;
 
 /// The interval at which the operator acts.
 const INTERVAL: Duration = Duration::from_millis(200);
+/// The share of the conflicts in which the operator chooses the history that waits.
+const KEEPS: PerMillion = 250_000;
+/// A consent holds for six times `lost_quorum` on its node's clock. This leaves time for its way there.
+const CONSENT_LASTS: u32 = 8;
 const INTERRUPTED: &str = "crashes during a rescue";
 
 /// The state of the operator.
@@ -27,8 +32,15 @@ const INTERRUPTED: &str = "crashes during a rescue";
 pub(super) struct Operator {
     /// The machines that stay down for now.
     pub(super) absent: Vec<Machine>,
-    /// The groups whose rescue it has confirmed.
-    pub(super) confirmed: SortedSet<GroupId>,
+    /// The groups whose rescue it has confirmed, each with the time of its last confirmation.
+    pub(super) confirmed: SortedMap<GroupId, Time>,
+    /// The groups whose serving history it has given up, each with the machine that it has chosen, and
+    /// that machine's incarnation then.
+    overruled: SortedMap<GroupId, (Machine, u64)>,
+    /// Whether it has rescued one side of a partition that still lasts.
+    pub(super) is_parted: bool,
+    /// Whether it ever has. The sides may then have removed each other's members.
+    has_parted: bool,
     /// The request for the list of stuck groups.
     listing: Option<RequestId>,
     confirming: Vec<RequestId>,
@@ -38,11 +50,61 @@ pub(super) struct Operator {
     usurped: SortedMap<GroupId, Time>,
 }
 
+impl Operator {
+    pub(super) fn has_confirmed(&self) -> bool {
+        !self.confirmed.is_empty()
+    }
+}
+
 impl Cluster {
-    /// Lists the stuck groups if any needs a rescue, and rescues those that do.
+    /// Whether the operator's last consent for a group still holds.
+    pub(super) fn has_consent(&self, group: GroupId) -> bool {
+        let lasts = self.setup.timers.lost_quorum * CONSENT_LASTS;
+        self.operator.confirmed.get(&group).is_some_and(|time| self.now.since(*time) < lasts)
+    }
+
+    pub(super) fn note_consent(&mut self, group: GroupId) {
+        self.operator.confirmed.insert(group, self.now);
+        self.consent_to_loss(group);
+    }
+
+    /// A history that the operator has given up still takes writes until the chosen replica stops it.
+    fn follow_overruled(&mut self) {
+        for (group, (chosen, incarnation)) in std::mem::take(&mut self.operator.overruled) {
+            self.extend_consent(group);
+            if self.has_consent(group) && self.incarnation(chosen, group) == incarnation {
+                self.operator.overruled.insert(group, (chosen, incarnation));
+            }
+        }
+    }
+
+    /// Ends a listed conflict for one of its two histories.
+    fn choose(&mut self, asked: Machine, group: GroupId, waiting: &str, is_assigned: bool) {
+        let name = Some(self.numbers.name(group).as_str().into());
+        let chosen = self.machine_of(jetwake::ids::PeerId::from_name(waiting));
+        let pending = self.operator.overruled.get(&group).map(|(machine, _)| *machine);
+        let keeps = is_assigned && (pending.is_some() || self.dice.chance(KEEPS));
+        self.note_consent(group);
+        let request = match pending.or(chosen).filter(|_| keeps) {
+            Some(chosen) => {
+                self.note(Some(chosen), "conflicts ended for the waiting history");
+                self.operator.overruled.insert(group, (chosen, self.incarnation(chosen, group)));
+                self.fork(group);
+                Request::RescueFrom { server: chosen.to_string(), group: name }
+            }
+            None => {
+                self.note(chosen, "conflicts ended for the serving history");
+                Request::Rescue { confirm: true, group: name }
+            }
+        };
+        let id = self.ask(asked, GroupId(0), request);
+        self.operator.confirming.push(id);
+    }
+
+    /// Lists the stuck groups and the conflicts if there can be any, and ends them.
     pub(super) fn operator_acts(&mut self) {
         self.agenda.put(self.now + INTERVAL, Due::OperatorActs);
-        self.end_stand_offs();
+        self.follow_overruled();
         self.lift_exhausted_budgets();
         self.check_former_leaders();
         let Operator { listing, confirming, .. } = &mut self.operator;
@@ -55,7 +117,10 @@ impl Cluster {
         let mut running = self.machines();
         running.rotate_left(self.dice.place(self.setup.machines));
         let Some(machine) = running.into_iter().find(|at| self.is_up(*at)) else { return };
-        if stuck.is_empty() || self.operator.rests {
+        let has_mark =
+            |group| self.machines().into_iter().any(|at| self.is_marked_forked(at, group));
+        let may_have_conflict = self.groups().any(has_mark);
+        if stuck.is_empty() && !may_have_conflict || self.operator.rests {
             return;
         }
         let Some(Answer::Json(json)) = answer else {
@@ -68,20 +133,30 @@ impl Cluster {
             return self.violate(CONTRACT, format!("the list of stuck groups is {json:?}"));
         };
 
-        // Any confirmation also covers the meta group.
+        let entry_of = |cluster: &Self, group: GroupId| {
+            listed.iter().find(|entry| entry["raft_group"] == cluster.numbers.name(group).as_str())
+        };
+        let has_conflict = |group: &GroupId| {
+            entry_of(self, *group).is_some_and(|entry| entry["conflict"].is_object())
+        };
+        stuck.retain(|group| !has_conflict(group));
+        stuck.extend(self.groups().filter(has_conflict));
+        // Any confirmation also covers a stuck meta group, and the others depend on it.
         if let Some(meta) = self.assigned.meta.filter(|meta| stuck.contains(meta)) {
             stuck = vec![meta];
         }
-        stuck.retain(|group| {
-            listed.iter().any(|it| it["raft_group"] == self.numbers.name(*group).as_str())
-        });
         for group in stuck {
+            let Some(entry) = entry_of(self, group) else { continue };
             // The previous request may have crashed it.
             if !self.is_up(machine) {
                 return;
             }
             self.log(machine, group, |_| Kind::Fault(format!("is asked to rescue group {group}")));
-            self.operator.confirmed.insert(group);
+            if let Some(waiting) = entry["conflict"]["server"].as_str() {
+                self.choose(machine, group, waiting, entry["conflict"]["unassigned"] == false);
+                continue;
+            }
+            self.note_consent(group);
             let group = Some(self.numbers.name(group).as_str().into());
             let id = self.ask(machine, GroupId(0), Request::Rescue { confirm: true, group });
             self.operator.confirming.push(id);
@@ -93,7 +168,7 @@ impl Cluster {
         for machine in self.machines() {
             let node = self.processes[machine.0].node.as_ref();
             if node.is_some_and(|it| it.reached_storage_limit() == Some("max_memory")) {
-                self.note(Some(machine), "memory budgets lifted");
+                self.note(Some(machine), waived::LIFTED_BUDGETS);
                 self.deliver(machine, jetwake::Event::Adapt { memory_budget: None });
             }
         }
@@ -111,7 +186,15 @@ impl Cluster {
             else {
                 continue;
             };
-            let is_current = |at| !self.is_former(at, group) && self.status(at, group).is_some();
+            // Only a server that it sends to can respond.
+            let members = self.status(leader, group).map(|led| self.machines_of(&led.members));
+            let is_current = |at| {
+                !self.is_former(at, group)
+                    && (!self.operator.has_parted
+                        || members.as_ref().is_some_and(|members| members.contains(&at)))
+                    && self.status(at, group).is_some()
+                    && !self.network.is_cut(at, leader)
+            };
             if !self.machines().into_iter().any(is_current) {
                 continue;
             }
@@ -176,5 +259,40 @@ impl Cluster {
         self.advance(self.now + self.setup.timers.heartbeat * 2);
         self.operator.rests = false;
         self.operator.absent.clear();
+    }
+}
+
+impl Cluster {
+    /// Parts the cluster, and rescues the smaller side by mistake while the other goes on.
+    pub(crate) fn play_mistaken_rescue(&mut self, dice: &mut Dice) {
+        let mut larger = self.machines();
+        let count = 1 + dice.place(larger.len().div_ceil(2).max(1));
+        let smaller: Vec<_> = (0..count.min(larger.len() / 2))
+            .map(|_| larger.remove(dice.place(larger.len())))
+            .collect();
+        // The witnesses of a restore must meet it first.
+        if smaller.is_empty() || !self.recovers_groups() || self.restores.is_open() {
+            return;
+        }
+        self.heal();
+        self.wait_for("every group has a leader that all follow", self.patience() * 2, |cluster| {
+            cluster.groups().all(|group| cluster.agrees(group))
+        });
+        self.operator.rests = true;
+        self.note(Some(smaller[0]), "rescues during a partition");
+        self.part(&smaller, &larger);
+        self.advance(self.now + self.setup.timers.lost_quorum * 3);
+        (self.operator.is_parted, self.operator.has_parted) = (true, true);
+        for group in self.groups() {
+            self.note_consent(group);
+            self.fork(group);
+        }
+        self.ask(smaller[0], GroupId(0), Request::Rescue { confirm: true, group: None });
+        let lasts = self.setup.timers.lost_quorum * 2..self.setup.timers.lost_quorum * 4;
+        self.advance(self.now + dice.duration(&lasts));
+        self.mend();
+        // The former members learn of the rescue from the next messages.
+        self.advance(self.now + self.setup.timers.election_max);
+        (self.operator.rests, self.operator.is_parted) = (false, false);
     }
 }

@@ -6,7 +6,8 @@
 //!
 //! Invariant: a restored disk has a witness, or is the newest of all. No server could notice any other.
 
-use jetwake::command::{Command, Report};
+use jetwake::DeclaredRestore;
+use jetwake::command::{Command, LogChange, Report};
 use jetwake::event::{Impairment, RecoveryStatus};
 use jetwake::ids::GroupId;
 use jetwake::sorted::{SortedMap, SortedSet};
@@ -15,14 +16,17 @@ use jetwake::time::{Duration, Time};
 use super::losses::Harm;
 use super::{Cluster, Due};
 use crate::checkers::Seen;
+use crate::coverage::waived;
 use crate::dice::{Dice, PerMillion};
-use crate::disk::{Image, Rot};
+use crate::disk::Image;
 use crate::engine::Files;
 use crate::generations::Generations;
 use crate::network::Machine;
 
 /// The share of a run's faults that come with a snapshot or a restore.
 const STRIKES: PerMillion = 350_000;
+/// The share of the restores that the operator declares.
+const DECLARED: PerMillion = 400_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Restores {
@@ -37,6 +41,8 @@ pub(super) struct Restores {
     has_partners: bool,
     /// The groups that may have two histories.
     forked: SortedSet<GroupId>,
+    /// The groups with a declared restore that have not been rescued since.
+    declared: SortedSet<GroupId>,
 }
 
 #[derive(Clone, Debug)]
@@ -112,6 +118,8 @@ impl Cluster {
         let involves = |from, to| chosen.contains_key(&from) || chosen.contains_key(&to);
         self.agenda.cancel(|due| matches!(due, Due::Arrival(it) if involves(it.from, it.to)));
         let are_all = chosen.len() == self.setup.machines;
+        let (machines, is_first) =
+            (Vec::from_iter(chosen.keys().copied()), self.restores.restored.is_empty());
         for (machine, snapshot) in chosen {
             if dice.chance(500_000) {
                 let original = Snapshot { is_original: true, ..self.snapshot_disk(machine) };
@@ -119,11 +127,55 @@ impl Cluster {
             }
             self.restore_disk(machine, snapshot);
         }
+        if !self.has_engines() && dice.chance(DECLARED) {
+            self.declare_restore(&machines, is_first);
+        }
         if are_all {
             // Nobody will know that the newest disk went back, so no snapshot of that future may return.
             self.restores.snapshots.clear();
             self.fork_all();
         }
+    }
+
+    /// Declares that these stopped machines were restored, perhaps for the first time in the run.
+    pub(super) fn declare_restore(&mut self, machines: &[Machine], is_first: bool) {
+        self.note(None, "restores declared");
+        for &machine in machines {
+            let now = self.processes[machine.0].clock.shows(self.now);
+            self.disks[machine.0].declare_restore(DeclaredRestore::at(now));
+            for group in Vec::from_iter(self.disks[machine.0].groups()) {
+                let stored =
+                    self.disks[machine.0].log(group).and_then(|log| log.standing().cloned());
+                let change = &LogChange::Standing(stored.unwrap_or_default());
+                self.observe(machine, &Seen::Durable { group, change });
+            }
+        }
+        for group in (0..self.groups.len() as u32).map(GroupId) {
+            self.restores.declared.insert(group);
+            // Snapshots of one history that replace all its replicas must lose nothing that any has.
+            let is_declared =
+                |at: &Machine| machines.contains(at) || !self.disks[at.0].holds(group);
+            let has_declared = machines.iter().any(|at| self.disks[at.0].holds(group));
+            if has_declared && !(is_first && self.machines().iter().all(is_declared)) {
+                machines.iter().for_each(|at| self.note_replaced(*at, group));
+            }
+        }
+    }
+
+    /// Lets a mirror start an incarnation that has other messages at its last sequences.
+    pub(super) fn allow_cut(&mut self, mirror: GroupId) {
+        self.restores.declared.insert(mirror);
+        self.fork(mirror);
+    }
+
+    /// Whether a declared restore allows a group's rescue.
+    pub(super) fn has_declaration(&self, group: GroupId) -> bool {
+        self.restores.declared.contains(&group)
+    }
+
+    /// Whether the harness has done anything that can give a group two histories.
+    pub(super) fn may_have_parted(&self) -> bool {
+        !self.restores.restored.is_empty() || self.operator.has_confirmed()
     }
 
     fn generations(&self, machine: Machine) -> Generations {
@@ -164,6 +216,11 @@ impl Cluster {
         groups.extend(self.disks[machine.0].groups());
         for group in groups {
             self.recount_log(machine, group);
+            let members = self.voters(group);
+            let untouched = members.iter().filter(|at| !self.restores.open.contains_key(at));
+            if untouched.count() >= members.quorum() {
+                self.note_replaced(machine, group);
+            }
             if self.names_only_itself(machine, group) {
                 self.fork(group);
             }
@@ -171,9 +228,11 @@ impl Cluster {
         exposed.into_iter().for_each(|it| self.note_damage(it));
     }
 
-    fn fork(&mut self, group: GroupId) {
+    /// Notes that a group may have two histories from now on.
+    pub(super) fn fork(&mut self, group: GroupId) {
         if !self.assigned.is_volatile(group) {
-            self.restores.forked.insert(group);
+            let is_new = self.restores.forked.insert(group);
+            self.coverage.add(waived::FORKED, is_new.into());
             self.losses[group.0 as usize].forgive();
             self.worsen(group, Harm::Forgotten);
         }
@@ -197,22 +256,6 @@ impl Cluster {
         self.is_marked_forked(machine, group) || self.is_unaware(machine)
     }
 
-    /// Lets the operator choose the running groups over a disk with a rescue that they do not know.
-    pub(super) fn end_stand_offs(&mut self) {
-        for machine in self.machines() {
-            let asks = |it: &Impairment| {
-                it.to_string().contains("start this server with an empty directory")
-            };
-            if self.is_up(machine)
-                && self.groups().filter_map(|it| self.impairment(machine, it)).any(asks)
-            {
-                self.note(Some(machine), "rescued copies that the operator gave up");
-                self.spoil_groups(machine, Rot::Wiped, Duration::ZERO);
-                self.delete_files(machine);
-            }
-        }
-    }
-
     /// Notes that a message arrives.
     pub(super) fn note_contact(&mut self, from: Machine, to: Machine) {
         if !self.restores.has_partners && self.is_unaware(to) && !self.is_witness(from, to) {
@@ -222,7 +265,7 @@ impl Cluster {
     }
 
     pub(super) fn note_new_group(&mut self, group: GroupId) {
-        if self.restores.has_partners {
+        if self.restores.has_partners || self.operator.is_parted {
             self.fork(group);
         }
     }
@@ -258,12 +301,6 @@ impl Cluster {
         }
     }
 
-    /// Whether a replica is marked as rolled back or forked.
-    pub(super) fn is_displaced(&self, machine: Machine, group: GroupId) -> bool {
-        self.impairment(machine, group)
-            .is_some_and(|it| it.is_of_fork() || it.found.iter().any(|it| it.file == "rollback"))
-    }
-
     pub(super) fn is_marked_forked(&self, machine: Machine, group: GroupId) -> bool {
         self.impairment(machine, group).is_some_and(Impairment::is_of_fork)
     }
@@ -272,7 +309,9 @@ impl Cluster {
     pub(super) fn may_be_forked(&self, group: GroupId) -> bool {
         let is_marked = |at| self.is_marked_forked(at, group);
         self.restores.forked.contains(&group)
-            && (self.restores.is_open() || self.machines().into_iter().any(is_marked))
+            && (self.restores.is_open()
+                || self.operator.is_parted
+                || self.machines().into_iter().any(is_marked))
     }
 
     /// Notes that a group has one history again. It owes what it commits from now on.
@@ -283,14 +322,18 @@ impl Cluster {
         }
     }
 
-    /// Whether a report of a rollback or a fork is that of a restored machine, or of a forked group.
+    /// Whether a report of a rollback or a fork is that of a restored machine, or of a group that the
+    /// harness has forked or rescued.
     pub(super) fn is_due_to_restore(&self, machine: Machine, seen: &Seen<'_>) -> bool {
         let Seen::Commanded(Command::Report { group: Some(group), report: Report::Impaired(_) }) =
             seen
         else {
             return false;
         };
-        self.restores.restored.contains(&machine) || self.restores.forked.contains(group)
+        self.restores.restored.contains(&machine)
+            || self.restores.forked.contains(group)
+            || self.operator.confirmed.contains_key(group)
+            || self.losses[group.0 as usize].blind_founder.is_some()
     }
 }
 
@@ -302,7 +345,7 @@ mod tests {
     use crate::{ClientPlan, Setup};
 
     #[test]
-    fn a_message_that_only_a_forked_replica_can_read_is_set_aside() {
+    fn a_message_that_is_only_in_a_copy_that_was_set_aside_counts_as_lost() {
         let (group, second) = (GroupId(0), Duration::from_secs(1));
         let mut setup = Setup { timers: crate::workload::quick_timers(), ..Setup::stream(2) };
         setup.network.names_senders = true;
@@ -334,8 +377,8 @@ mod tests {
         }
         cluster.wait("it is set aside", second * 60, |it| !it.is_marked_forked(member, group));
         cluster.settle();
-        assert_eq!(cluster.violations().first().map(ToString::to_string), None);
-        assert!(cluster.coverage.get("messages that were only set aside") > 0);
+        let rules: Vec<_> = cluster.violations().iter().map(|violation| violation.rule).collect();
+        assert_eq!(rules.first(), Some(&crate::cluster::custody::CUSTODY));
     }
 
     #[test]
@@ -353,7 +396,7 @@ mod tests {
         cluster.run_for(second * 3);
         cluster.crash(other);
         cluster.run_for(second * 5);
-        cluster.operator.confirmed.insert(group);
+        cluster.note_consent(group);
         cluster.ask(member, group, jetwake::Request::Rescue { confirm: true, group: None });
         cluster.wait("it has stored the new term", second * 10, |it| {
             let vote = it.disk(member).durable_log(group).and_then(|log| log.vote());

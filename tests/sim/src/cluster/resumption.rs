@@ -9,6 +9,7 @@ use jetwake::ids::{GroupId, Index, Term};
 
 use super::Cluster;
 use crate::checkers::{Checkers, Scene, Seen, Sight};
+use crate::coverage::waived;
 use crate::network::Machine;
 use crate::numbers::Member;
 use crate::record::Kind;
@@ -41,6 +42,7 @@ impl Cluster {
     /// Ends the history that the checkers follow.
     pub(super) fn suspend_rules(&mut self, group: GroupId) {
         if !self.is_exempt(group) {
+            self.coverage.count(waived::SUSPENDED);
             self.suspend_promises(group);
             self.resumed.remove(&group);
         }

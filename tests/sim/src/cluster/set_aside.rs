@@ -2,7 +2,7 @@
 
 use jetwake::command::{Command, PageOperation};
 use jetwake::event::{AsideCopy, Event};
-use jetwake::ids::{GroupId, GroupName, Index};
+use jetwake::ids::{GroupId, GroupName, Index, Sequence};
 use jetwake::time::Time;
 
 use super::losses::Harm;
@@ -24,6 +24,14 @@ impl Cluster {
         self.disks[machine.0].begin(group);
         self.ledger.lost(machine, group, Index::new(1), true);
         self.begin_reopening(machine, group);
+    }
+
+    /// Performs [`Command::CutStream`].
+    pub(super) fn cut_stream(&mut self, machine: Machine, name: GroupName, after: Sequence) {
+        let group = self.numbers.of(&name);
+        self.coverage.count("mirrors cut");
+        self.log(machine, group, |_| Kind::Wrote(format!("cuts its messages after {after}")));
+        self.disks[machine.0].cut_stream(group, name, after);
     }
 
     /// Performs [`Command::SetAsideIfWritten`].

@@ -71,6 +71,7 @@ impl Cluster {
     pub fn settle(&mut self) -> bool {
         self.heal();
         self.settle_restores();
+        self.settle_servers();
         self.settle_promises();
         self.settle_assigned();
         let patience = self.patience();

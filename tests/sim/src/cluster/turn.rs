@@ -5,8 +5,9 @@ use jetwake::event::Event;
 use jetwake::ids::{GroupId, Index};
 use jetwake::time::Duration;
 
-use super::{BUDGET, Cluster, addresses, losses, probes};
+use super::{BUDGET, Cluster, addresses, probes};
 use crate::checkers::{self, Scene, Seen, budget_at_zero};
+use crate::coverage::waived;
 use crate::network::Machine;
 use crate::numbers::Member;
 use crate::process::Doom;
@@ -194,15 +195,12 @@ impl Cluster {
         };
         let is_lossy = group.is_some_and(|group| self.is_lossy(group));
         for (rule, what) in self.checkers.see_some(machine, seen, &scene, is_lossy) {
-            // A leader from before the group was founded again has another history.
-            let is_refounded =
-                |group| self.harm(group) == losses::Harm::Forgotten && !self.is_in_memory(group);
-            let is_justified = what.contains("a leader contradicts")
-                && group.is_some_and(is_refounded)
-                || checkers::forbids_rollbacks(rule) && self.is_due_to_restore(machine, seen)
-                || checkers::is_impaired_vote(rule, seen, &self.inboxes)
-                    && group.is_some_and(|group| self.may_vote(machine, group));
-            if !is_justified {
+            let is_permitted_vote = checkers::is_impaired_vote(rule, seen, &self.inboxes)
+                && group.is_some_and(|group| self.may_vote(machine, group));
+            self.coverage.add(waived::IMPAIRED_VOTES, is_permitted_vote.into());
+            let is_expected_mark =
+                checkers::forbids_rollbacks(rule) && self.is_due_to_restore(machine, seen);
+            if !is_permitted_vote && !is_expected_mark {
                 self.violate(rule, what);
             }
         }

@@ -1,8 +1,10 @@
 //! The copies that a disk sets aside, and images of the whole disk.
 
 use bytes::Bytes;
+use jetwake::DeclaredRestore;
+use jetwake::command::LogChange;
 use jetwake::event::AsideCopy;
-use jetwake::ids::{GroupId, GroupName};
+use jetwake::ids::{GroupId, GroupName, Sequence};
 use jetwake::sorted::{SortedMap, SortedSet};
 
 use super::{Disk, GroupDisk};
@@ -33,6 +35,17 @@ impl Disk {
         self.generations = image.generations;
     }
 
+    /// Marks the disk of a stopped machine as restored.
+    pub(crate) fn declare_restore(&mut self, declaration: DeclaredRestore) {
+        let in_files = self.groups.iter_mut().filter(|(group, _)| !self.in_memory.contains(group));
+        for (_, GroupDisk { log, .. }) in in_files {
+            let stored = log.current().standing().cloned().unwrap_or_default();
+            log.write(LogChange::Standing(declaration.status(stored)));
+            log.sync(usize::MAX);
+        }
+        self.generations = declaration.generations(self.generations.clone());
+    }
+
     /// Removes what belongs to no group.
     pub(crate) fn clear_rest(&mut self) {
         self.generations.clear();
@@ -51,6 +64,22 @@ impl Disk {
             let own = format!("{name}.aside-{last}");
             let copy = AsideCopy::new(name, own, messages.len() as u64, *last);
             self.aside.push((copy, GroupDisk { log, store, ..GroupDisk::default() }));
+        }
+    }
+
+    /// Removes a closed stream's last messages, and keeps them as a copy.
+    pub(crate) fn cut_stream(&mut self, group: GroupId, name: GroupName, after: Sequence) {
+        let Some(GroupDisk { log, store, .. }) = self.groups.get_mut(&group) else { return };
+        log.sync(usize::MAX);
+        store.sync(usize::MAX);
+        let mut tail = store.clone();
+        tail.for_each_copy(|store| store.data.messages.retain(|sequence, _| *sequence > after));
+        store.for_each_copy(|store| store.cut(after));
+        let messages = tail.durable().messages();
+        if let Some(last) = messages.keys().next_back() {
+            let own = format!("{name}.aside-{last}");
+            let copy = AsideCopy::new(name, own, messages.len() as u64, *last);
+            self.aside.push((copy, GroupDisk { store: tail, ..GroupDisk::default() }));
         }
     }
 

@@ -1,7 +1,8 @@
 //! The JetStream clients of a run. Client 0 administers, publishes and writes keys; the others are
 //! workers, two for each consumer. They are connected to the server without delay.
 //!
-//! Every publish has a number, which starts its payload. None is retried.
+//! Every publish has a number, which starts its payload. A publish with a message id is
+//! repeated if it gets no response.
 
 use bytes::Bytes;
 use jetwake::event::ClientMessage;
@@ -20,6 +21,9 @@ use crate::dice::Dice;
 pub(crate) const CONFIRMATIONS: &str = "_INBOX.app.ack.";
 /// The interval at which an API request is repeated until it succeeds.
 const RETRY: Duration = Duration::from_millis(300);
+/// The time after which an unanswered publish is sent again, and the most times that it is.
+const REPEAT_AFTER: Duration = Duration::from_millis(700);
+const MAX_REPEATS: u8 = 8;
 const KEYS: usize = 2;
 /// The `err_code`s of a wrong expected sequence: with the actual one, and without.
 const WRONG_LAST_SEQUENCE: u64 = 10071;
@@ -40,6 +44,15 @@ enum Request {
     },
     /// A get of a key, with the key's latest revision in any earlier response.
     Get(Bytes, u64),
+}
+
+/// A publish that is sent again until it has a response.
+#[derive(Debug)]
+struct Repeated {
+    message: ClientMessage,
+    /// `None` until the clients' next turn.
+    due: Option<Time>,
+    repeats: u8,
 }
 
 #[derive(Debug)]
@@ -67,12 +80,15 @@ pub(crate) struct Clients {
     /// Whether a configuration may differ from the planned one.
     has_updated: bool,
     requests: SortedMap<u64, Request>,
+    repeated: SortedMap<u64, Repeated>,
     /// The number of the next publish or request.
     pub(crate) numbered: u64,
     /// The last `Nats-Msg-Id` of each stream.
     ids: SortedMap<&'static str, u64>,
     /// The stream, the sequence and the number of each acknowledged publish.
     pub(crate) acknowledged: Vec<(&'static str, u64, u64)>,
+    /// The sequences of [`ORDERS`] that a delete or a purge has named.
+    pub(crate) removals: Vec<std::ops::RangeInclusive<u64>>,
     /// Each key's latest revision in any response.
     revisions: [u64; KEYS],
     workers: Vec<Worker>,
@@ -122,10 +138,12 @@ impl Clients {
             changes: plan.streams.iter().map(create).collect(),
             workers: twice.enumerate().map(worker).collect(),
             requests: SortedMap::new(),
+            repeated: SortedMap::new(),
             has_updated: false,
             numbered: 0,
             ids: SortedMap::new(),
             acknowledged: Vec::new(),
+            removals: Vec::new(),
             revisions: [0; KEYS],
             draining: false,
             first_probe: None,
@@ -213,9 +231,25 @@ impl Clients {
         if self.draining {
             return Duration::from_millis(20);
         }
+        self.repeat_publishes(now);
         self.write();
         self.get(self.numbered as usize % KEYS);
         self.dice.duration(&(Duration::ZERO..self.interval * 2))
+    }
+
+    fn repeat_publishes(&mut self, now: Time) {
+        self.repeated.retain(|number, publish| {
+            self.requests.contains_key(number) && publish.repeats < MAX_REPEATS
+        });
+        for publish in self.repeated.values_mut() {
+            if publish.due.is_some_and(|due| due <= now) {
+                publish.repeats += 1;
+                publish.due = None;
+                self.outbox.push((Duration::ZERO, publish.message.clone()));
+                self.reached.push("publishes repeated");
+            }
+            publish.due.get_or_insert(now + REPEAT_AFTER);
+        }
     }
 
     /// Whether a change creates a work queue or interest stream whose mirror or source does not exist
@@ -246,7 +280,14 @@ impl Clients {
     fn publish(&mut self, stream: &'static str, subject: String, fields: &str) {
         let header = self.header(stream, fields.into());
         let payload = format!("{} {}", self.numbered, "x".repeat(self.dice.place(200)));
+        let number = self.numbered;
         self.request(subject, &header, payload, Request::Publish(stream));
+        if let Some((_, message)) =
+            self.outbox.last().filter(|_| self.plan.detects_duplicates(stream))
+        {
+            self.repeated
+                .insert(number, Repeated { message: message.clone(), due: None, repeats: 0 });
+        }
     }
 
     fn request(&mut self, subject: String, header: &str, payload: String, request: Request) {
@@ -289,8 +330,10 @@ impl Clients {
             let last = self.acknowledged.iter().rfind(|it| it.0 == ORDERS).map_or(0, |it| it.1);
             let sequence = last.saturating_sub(self.dice.below(5));
             let (verb, body) = if sequence > 1 && self.dice.chance(300_000) {
+                self.removals.push(0..=sequence - 1);
                 ("PURGE", json!({ "seq": sequence }))
             } else {
+                self.removals.push(sequence..=sequence);
                 ("MSG.DELETE", json!({ "seq": sequence, "no_erase": race }))
             };
             let subject = format!("$JS.API.STREAM.{verb}.{ORDERS}");

@@ -235,3 +235,17 @@ fn draw_consumer(number: usize, filters: &[&str], retention: &str, dice: &mut Di
     }
     config
 }
+
+impl Plan {
+    /// Whether a stream remembers the ids of its publishes for longer than a client repeats them.
+    pub(crate) fn detects_duplicates(&self, stream: &str) -> bool {
+        let config = self.streams.iter().find(|config| config["name"] == stream);
+        let has_short_window = |config: &Value| {
+            ["max_age", "duplicate_window"].iter().any(|key| config[key].as_i64() > Some(0))
+        };
+        self.message_ids
+            && !self.updates
+            && stream != BUFFER
+            && !config.is_none_or(has_short_window)
+    }
+}

@@ -70,12 +70,13 @@ fn a_message_that_only_an_unproven_record_holds_is_set_aside() {
     cluster.restart(survivor);
     cluster.add_client(ClientPlan { messages: 1, ..ClientPlan::default() });
     cluster.run_for(second * 3);
+    cluster.disk_mut(survivor).conditions.crash_keeps = Some(usize::MAX);
     cluster.crash(survivor);
     cluster.crash(wiped);
     cluster.spoil(wiped, group, Rot::Wiped);
     cluster.spoil(survivor, group, Rot::LogMissing);
     while !cluster.disk(survivor).store(group).unwrap().is_lost(Sequence::new(1)) {
-        cluster.spoil(survivor, group, Rot::Messages);
+        assert!(cluster.spoil(survivor, group, Rot::Messages), "the survivor has stored nothing");
     }
     cluster.spoil(donor, group, Rot::Votes);
     cluster.settle();

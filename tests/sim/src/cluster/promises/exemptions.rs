@@ -4,6 +4,7 @@
 //! rule of its stream, or of a reader that selects it, was waived for it.
 
 use bytes::Bytes;
+use jetwake::config::GroupKind;
 use jetwake::ids::{GroupId, Index, Sequence};
 use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::wire::ConsumerOp;
@@ -16,7 +17,7 @@ use crate::coverage::{
     CHECKED, CHECKED_UNTIL_DESTROYED, UNCHECKED_IN_GROUP, UNCHECKED_IN_READER, waived,
 };
 use crate::jetstream::clients::publish_number;
-use crate::jetstream::plan::{BUCKET, DEAD, ORDERS};
+use crate::jetstream::plan::{BUCKET, DEAD, FEED, JOBS, ORDERS};
 use crate::ledger;
 use crate::log::Log;
 use crate::network::Machine;
@@ -117,6 +118,23 @@ impl Cluster {
         promises.dropped.retain(|(of, _)| *of != group);
     }
 
+    /// Whether a consumer's stream, or an origin of a mirror or source, may have lost messages.
+    pub(in crate::cluster) fn reads_lossy_stream(&self, reader: GroupId) -> bool {
+        let Some(JetStream { promises, .. }) = self.jetstream.as_deref() else { return false };
+        let is_lossy = |name: &str| {
+            let groups = promises.streams.get(name).map_or(&[][..], |groups| &groups[..]);
+            groups.len() > 1 || groups.iter().any(|group| self.is_lossy(*group))
+        };
+        match &self.groups[reader.0 as usize] {
+            GroupKind::Consumer(config) if config.durable_name == FEED => is_lossy(JOBS),
+            GroupKind::Consumer(_) => is_lossy(ORDERS),
+            _ => promises
+                .links
+                .iter()
+                .any(|(copy, source)| *copy == reader && is_lossy(&source.name)),
+        }
+    }
+
     /// Counts the messages in an exempt replica's corrupt records as copied, unless one of the `members`
     /// of its incarnation has the record. A source that keeps the later records cannot copy them again in order.
     pub(in crate::cluster) fn note_corrupt_copies(
@@ -135,6 +153,7 @@ impl Cluster {
         };
         let lost: Vec<_> = log.corrupt().filter(|index| !has_copy(*index)).collect();
         let Some(JetStream { promises, .. }) = self.jetstream.as_deref_mut() else { return };
+        self.coverage.add(waived::CORRUPT_COPIES, lost.len() as u64);
         for record in lost.into_iter().filter_map(|index| log.record(index)) {
             promises.append(group, record);
         }
@@ -199,6 +218,7 @@ impl Cluster {
                     let normal = record.entries.iter().filter(|(kind, _)| *kind == 0);
                     steps.extend(normal.filter_map(|(_, data)| ConsumerOp::decode(data).ok()));
                 }
+                self.coverage.count(waived::RESUMED_CONSUMERS);
                 deliveries.resume(consumer.state(), stored, &steps);
             }
         }
@@ -214,6 +234,10 @@ impl Cluster {
         let Some(mut jetstream) = self.jetstream.take() else { return };
         let JetStream { promises, clients, .. } = &mut *jetstream;
         promises.note_deliveries();
+        for (copy, source) in &promises.links {
+            let is_checked = self.is_link_checked(promises, *copy, source);
+            self.coverage.add(waived::UNCHECKED_LINKS, u64::from(!is_checked));
+        }
         let mut states = SortedMap::new();
         for (name, groups) in &promises.streams {
             for group in groups {

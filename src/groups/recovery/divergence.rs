@@ -1,0 +1,227 @@
+//! What a replica remembers of a parting of its group's history, and the conflict that it waits in.
+//!
+//! None of this is stored. After a restart the proofs are gone, and the doubt is a conflict.
+
+use alloc::boxed::Box;
+use alloc::string::String;
+use alloc::vec::Vec;
+use alloc::{format, vec};
+
+use super::gather::takes_writes;
+use super::{Census, facts, send};
+use crate::command::{Conflict, HistoryEnd, Report};
+use crate::context::Context;
+use crate::event::{Damage, Impairment};
+use crate::groups::group::Group;
+use crate::ids::{PeerId, Sequence, Term};
+use crate::raft::{LostState, Position};
+use crate::recovery::Incarnation;
+use crate::recovery::conflict::{has_served_too, rival_leader};
+use crate::recovery::facts::Findings;
+use crate::time::Time;
+use crate::wire::control::recovery::{Condition, LogPoint, Replica, Step};
+
+/// What a replica in conflict says in the log and in its health.
+pub(in crate::groups) const CONFLICT: &str = "this replica may have acknowledged writes that the \
+    serving replicas lack, so it keeps its data and serves nothing: run `jetwake rescue` to choose";
+
+#[derive(Debug, Default)]
+pub(in crate::groups) struct Divergence {
+    /// See [`Provenance::kept`](crate::wire::control::recovery::Provenance::kept).
+    kept: Option<LogPoint>,
+    /// The last writes of the other replicas, as the census before this one's rescue saw them.
+    overruled: Vec<(PeerId, LogPoint)>,
+    /// See [`Disk::is_bypassed`](crate::recovery::facts::Disk::is_bypassed).
+    is_bypassed: bool,
+    /// Whether the replica led until it was cut, so that it has every record of its incarnation.
+    is_cut: bool,
+    /// The time until which the replica says that it has served.
+    has_served_until: Time,
+    /// Whether it was the leader then.
+    has_led: bool,
+    /// The time since which a rival history is known to serve.
+    rival_since: Option<Time>,
+    /// The leader of that history, once the conflict is certain.
+    conflict: Option<PeerId>,
+}
+
+impl From<Position> for LogPoint {
+    fn from(Position { index, term }: Position) -> Self {
+        Self { term, index }
+    }
+}
+
+impl Divergence {
+    fn of(group: &mut Group) -> &mut Self {
+        group.divergence.get_or_insert_with(Box::default)
+    }
+
+    /// The leader of the history with which a replica is in conflict.
+    pub(in crate::groups) fn conflict(group: &Group) -> Option<PeerId> {
+        group.divergence.as_ref()?.conflict.filter(|_| group.census.is_some())
+    }
+
+    /// Whether the group can continue from this replica, which a stream that has left its server cannot.
+    pub(super) fn can_be_kept(group: &Group) -> bool {
+        group.wanted.as_ref().is_none_or(|wanted| wanted.assigned.contains(&group.raft.me()))
+    }
+
+    pub(super) const fn is_conflict(&self) -> bool {
+        self.conflict.is_some()
+    }
+
+    /// Whether a rival serves, and the proof that ends the doubt may still come.
+    pub(super) const fn is_undecided(&self) -> bool {
+        self.rival_since.is_some() && self.conflict.is_none()
+    }
+
+    pub(super) const fn is_bypassed(&self) -> bool {
+        self.is_bypassed
+    }
+
+    /// Adds what this replica can prove to its state, which goes to `recipient`.
+    pub(super) fn state_in(&self, replica: &mut Replica, recipient: PeerId, now: Time) {
+        let Some(past) = &mut replica.provenance else { return };
+        if now < self.has_served_until {
+            past.has_served = true;
+            past.leads |= self.has_led && replica.condition != Condition::Intact;
+        }
+        if replica.condition == Condition::Intact {
+            past.kept = self.kept;
+            past.overruled =
+                self.overruled.iter().find(|(peer, _)| *peer == recipient).map(|(_, end)| *end);
+        }
+    }
+
+    /// Impairs a replica that has met another history.
+    pub(super) fn fence(
+        group: &mut Group,
+        context: &mut Context<'_>,
+        lost: LostState,
+        found: Vec<Damage>,
+    ) {
+        let has_served = takes_writes(group, context.now, context.timers);
+        let has_led = group.raft.leader() == Some(group.raft.me());
+        let this = Self::of(group);
+        this.kept = None;
+        this.overruled.clear();
+        if has_served {
+            this.has_served_until = context.now + context.timers.lost_quorum;
+            this.has_led = has_led;
+        }
+        group.raft.fence(context, lost, found);
+    }
+
+    /// Notes whether restored servers have gone on without this replica while it was intact.
+    pub(super) fn set_bypassed(group: &mut Group, is_bypassed: bool) {
+        Self::of(group).is_bypassed = is_bypassed;
+    }
+
+    /// Notes whether this replica goes on from a restored log that is a part of its witness's history.
+    pub(super) fn note_restore(group: &mut Group, is_known: bool) {
+        let kept = is_known.then(|| group.raft.log().writes().inherited().into());
+        *Self::of(group) = Self { kept, ..Self::default() };
+    }
+
+    pub(super) fn note_cut(group: &mut Group) {
+        Self::of(group).is_cut = true;
+    }
+
+    /// Notes the states from which this replica begins a rescue.
+    pub(super) fn note_rescue(group: &mut Group, found: &Findings<'_>) {
+        let has_consent = found.has_consent || found.is_chosen;
+        let is_cut = Self::of(group).is_cut;
+        let kept = found.replicas.get(&group.raft.me()).filter(|_| has_consent).map(|own| {
+            let has_all = own.is_complete && (own.condition != Condition::Forked || is_cut);
+            let end = LogPoint { term: own.last_term, index: own.last_index };
+            if has_all && !own.is_term_assumed { end } else { LogPoint::default() }
+        });
+        let overruled = found.replicas.iter().map(|(peer, other)| (*peer, other.past().written));
+        *Self::of(group) = Self { kept, overruled: overruled.collect(), ..Self::default() };
+    }
+
+    /// Enters or leaves a conflict after a round of the census, and stops a rival that must not go on.
+    pub(super) fn review(census: &Census, group: &mut Group, context: &mut Context<'_>) {
+        let found = census.findings(context.now, context.timers);
+        let facts = facts(group, &context.pace.cluster);
+        let rival = rival_leader(&facts, &found);
+        if found.is_chosen || rival.is_some() && has_served_too(&facts, &found) {
+            contest(group, context, &found);
+        }
+        if rival.is_none() && group.divergence.is_none() {
+            return;
+        }
+        let this = Self::of(group);
+        this.rival_since = rival.and(this.rival_since.or(Some(context.now)));
+        // The response with the proof may come from another server than the leader.
+        let grace = context.timers.heartbeat;
+        let is_certain = this.rival_since.is_some_and(|since| context.now.since(since) >= grace);
+        let before = core::mem::replace(&mut this.conflict, rival.filter(|_| is_certain));
+        if let (None, Some(leader)) = (before, this.conflict) {
+            this.is_bypassed = false;
+            enter_conflict(group, context, &found, leader);
+        }
+    }
+
+    /// Takes an operator's consent to give this replica up for the serving history.
+    pub(super) fn give_up(group: &mut Group, context: &mut Context<'_>) {
+        let what = "an operator has chosen the serving history";
+        let consent = Damage::of_replica(Impairment::EXPENDABLE, what);
+        group.raft.fence(context, LostState::Everything, vec![consent]);
+        super::census(group, context).verify(context, None);
+    }
+
+    /// Handles a rival's demand that the replicas of this term's incarnation stop.
+    pub(super) fn contested(group: &mut Group, context: &mut Context<'_>, by: String, term: Term) {
+        let raft = &group.raft;
+        let is_meant = Incarnation::of(term) == Incarnation::of(raft.term());
+        // An only replica would go on by itself.
+        let is_only = group.wanted.as_ref().is_some_and(|wanted| *wanted.assigned == [raft.me()]);
+        if is_meant
+            && !is_only
+            && raft.is_intact()
+            && !raft.is_opening()
+            && !raft.is_survivor()
+            && !group.in_memory
+        {
+            let what = format!("{by} has another history of the group, so an operator must choose");
+            *Self::of(group) = Self::default();
+            let fork = Damage::of_replica(Impairment::FORKED, what);
+            group.raft.fence(context, LostState::Everything, vec![fork]);
+        }
+    }
+}
+
+/// Tells the intact replicas of every other history to stop.
+fn contest(group: &Group, context: &mut Context<'_>, found: &Findings<'_>) {
+    let me = group.raft.me();
+    let Some(own) = found.replicas.get(&me) else { return };
+    for (peer, other) in found.replicas {
+        if other.condition == Condition::Intact && own.has_parted_from(other) {
+            let step = Step::Contest { group: group.raft.name().as_str().into(), term: other.term };
+            send(context.out, me, *peer, step);
+        }
+    }
+}
+
+fn enter_conflict(
+    group: &mut Group,
+    context: &mut Context<'_>,
+    found: &Findings<'_>,
+    leader: PeerId,
+) {
+    let end_of = |peer| {
+        let replica = found.replicas.get(&peer).cloned().unwrap_or_default();
+        let sequence = replica.stream.map(|messages| Sequence::new(messages.last));
+        HistoryEnd { index: replica.last_index, sequence }
+    };
+    let conflict = Conflict { own: end_of(group.raft.me()), serving: end_of(leader), leader };
+    if !group.raft.recovery().is_forked() {
+        // No leader of its own incarnation may bring it back into service.
+        let fork =
+            Damage::of_replica(Impairment::FORKED, "the group was rescued without this replica");
+        group.raft.fence(context, LostState::Everything, vec![fork]);
+    }
+    context.out.report(group.id, Report::Conflict(conflict));
+    context.out.report(group.id, Report::Stuck(CONFLICT.into()));
+}

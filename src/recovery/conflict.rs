@@ -1,0 +1,97 @@
+//! Decides what a replica does when it meets another history of its group.
+//!
+//! Invariant: a replica gives up a client's write only with an operator's consent. Without a proof that
+//! it has none which the other history lacks, it is in *conflict*, and keeps its data.
+
+use super::facts::Findings;
+use super::{Facts, Incarnation, Kind};
+use crate::ids::PeerId;
+use crate::wire::control::recovery::{Condition, LogPoint, Provenance, Replica};
+
+impl Replica {
+    /// Its provenance. A server that states none may have taken writes up to its last record.
+    pub(crate) fn past(&self) -> Provenance {
+        self.provenance.unwrap_or(Provenance {
+            written: LogPoint { term: self.last_term, index: self.last_index },
+            leads: self.has_leader,
+            ..Provenance::default()
+        })
+    }
+
+    /// Whether it leads its history.
+    pub(crate) fn serves(&self) -> bool {
+        self.condition == Condition::Intact && self.past().leads
+    }
+
+    /// Whether its log cannot follow the leader of `other`.
+    pub(crate) fn has_parted_from(&self, other: &Self) -> bool {
+        self.condition == Condition::Forked
+            || Incarnation::of(self.term) < Incarnation::of(other.term)
+    }
+}
+
+/// Whether the local replica may be set aside for the history of `other`.
+pub(crate) fn may_yield(facts: &Facts<'_>, own: &Replica, other: &Replica) -> bool {
+    let Provenance { written, is_expendable, .. } = own.past();
+    let has_nothing = facts.policy.in_memory || written == LogPoint::default();
+    let has_consent = is_expendable || other.past().overruled.is_some_and(|end| written <= end);
+    has_nothing || has_consent || has_no_later_write(facts, own, other)
+}
+
+/// Whether the local log proves that no client has written there since the two histories parted.
+fn has_no_later_write(facts: &Facts<'_>, own: &Replica, other: &Replica) -> bool {
+    let written = own.past().written;
+    // Records are comparable only up to the point at which one history has left the other.
+    let is_kept = |kept: LogPoint| {
+        written <= kept && Incarnation::of(written.term) == Incarnation::of(kept.term)
+    };
+    let is_same_incarnation = Incarnation::of(own.term) == Incarnation::of(other.term);
+    match other.past().kept {
+        kept if own.condition == Condition::Forked => {
+            facts.disk.is_bypassed && is_same_incarnation && kept.is_some_and(is_kept)
+        }
+        Some(kept) => is_kept(kept),
+        None => could_be_left_without_consent(facts, own),
+    }
+}
+
+/// Whether a group goes on without this replica by itself, because that loses no message.
+fn could_be_left_without_consent(facts: &Facts<'_>, own: &Replica) -> bool {
+    let is_member = own.members.contains(&facts.me) || own.previous_members.contains(&facts.me);
+    // It has committed nothing without the other member.
+    let is_one_of_two = own.members.len().max(own.previous_members.len()) == 2;
+    let is_moved_off =
+        facts.assignment.is_some_and(|assigned| !assigned.servers.contains(&facts.me));
+    let has_rescued_meta = facts.cluster.first_update > 0;
+    // A consumer only delivers its messages again.
+    facts.kind == Kind::Consumer || !is_member || is_one_of_two || is_moved_off && !has_rescued_meta
+}
+
+/// Whether the local history takes writes, and the newer one of `other` does not.
+pub(crate) fn serves_alone(own: &Replica, other: &Replica) -> bool {
+    let can_be_stopped = other.condition == Condition::Intact && other.provenance.is_some();
+    own.condition == Condition::Intact
+        && own.past().has_served
+        && can_be_stopped
+        && !other.past().has_served
+}
+
+/// The server that leads another history than the local replica's, to which that may not yield.
+pub(crate) fn rival_leader(facts: &Facts<'_>, found: &Findings<'_>) -> Option<PeerId> {
+    let own = found.replicas.get(&facts.me).filter(|own| own.exists())?;
+    let is_rival = |other: &Replica| {
+        other.serves() && own.has_parted_from(other) && !may_yield(facts, own, other)
+    };
+    found.replicas.iter().find(|(_, other)| is_rival(other)).map(|(peer, _)| *peer)
+}
+
+/// Whether the leader or a quorum of the local replica's history took writes until it met the other.
+/// Neither of the two then goes on.
+pub(crate) fn has_served_too(facts: &Facts<'_>, found: &Findings<'_>) -> bool {
+    let Some(own) = found.replicas.get(&facts.me) else { return false };
+    let has_stopped =
+        |replica: &Replica| replica.condition != Condition::Intact && replica.past().has_served;
+    let stopped =
+        own.members.iter().filter_map(|peer| found.replicas.get(peer)).filter(|of| has_stopped(of));
+    has_stopped(own) && (own.past().leads || stopped.count() * 2 > own.members.len())
+}

@@ -1,0 +1,188 @@
+//! Consumers, mirrors and sources whose stream has gone back, although nobody declared a restore.
+
+use super::*;
+
+const SETTLES: Duration = Duration::from_secs(30);
+const NO_WAIT: &str = r#"{"batch":1,"no_wait":true}"#;
+
+/// Three servers with a stream `S` of two messages, which has the given retention.
+fn with_stream(retention: &str) -> Servers {
+    let mut servers = Servers::serving(3);
+    for server in &mut servers.servers {
+        server.setup.iter_mut().for_each(|setup| setup.cuts_streams = true);
+    }
+    servers.restart_as_they_are();
+    servers.journal = Some(Vec::new());
+    servers.js_create(json!({ "name": "S", "num_replicas": 3, "retention": retention }));
+    servers.js_consumer("S", "C", json!({}));
+    put(&mut servers, &["a", "b"]);
+    servers
+}
+
+fn put(servers: &mut Servers, payloads: &[&str]) {
+    servers.await_stream_leader("S");
+    payloads.iter().for_each(|payload| _ = ok(servers.js_publish("S", payload)));
+    servers.wait(Duration::from_secs(3));
+}
+
+/// The writes so far, which stand for snapshots of the disks.
+fn disks(servers: &Servers) -> Vec<(usize, GroupName, Command)> {
+    servers.journal.clone().expect("the writes are recorded")
+}
+
+/// Restores all replicas of `S` alone, as if the other groups had later snapshots.
+fn restore_stream(servers: &mut Servers, earlier: &[(usize, GroupName, Command)]) {
+    let name = GroupName::new(servers.assigned(0, "S").unwrap().group.name).unwrap();
+    servers.stop_each(0..3);
+    rewrite_groups(servers, earlier, |group| *group == name);
+    servers.start_each(0..3);
+    servers.await_stream_leader("S");
+}
+
+/// Gives some assigned groups of the stopped servers the result of these writes.
+fn rewrite_groups(
+    servers: &mut Servers,
+    writes: &[(usize, GroupName, Command)],
+    is_meant: impl Fn(&GroupName) -> bool,
+) {
+    const SPARE: GroupId = GroupId(u32::MAX);
+    let writes = || writes.iter().filter(|(_, name, _)| is_meant(name)).cloned();
+    for (at, name, _) in writes() {
+        servers.servers[at].disk.perform(Command::EraseGroup(name));
+    }
+    for (at, name, mut write) in writes() {
+        if let Command::Write { group, .. } | Command::Store { group, .. } = &mut write {
+            *group = SPARE;
+        }
+        servers.servers[at].disk.open(SPARE, &name);
+        servers.servers[at].disk.perform(write);
+    }
+    servers.servers.iter_mut().for_each(|server| server.disk.restart());
+}
+
+/// Fetches and acknowledges all that the consumer `C` delivers.
+fn consume(servers: &mut Servers) -> Vec<String> {
+    servers.wait(SETTLES);
+    let mut payloads = Vec::new();
+    while let Some(message) = servers.request("$JS.API.CONSUMER.MSG.NEXT.S.C", "", NO_WAIT)
+        && !message.reply.is_empty()
+    {
+        payloads.push(String::from_utf8(message.payload.to_vec()).unwrap());
+        servers
+            .request(std::str::from_utf8(&message.reply).unwrap(), "", "+ACK")
+            .expect("a confirmation");
+    }
+    servers.wait(Duration::from_secs(3));
+    payloads
+}
+
+/// The payloads in a stream, each of one letter.
+fn contents(servers: &mut Servers, stream: &str) -> String {
+    servers.wait(SETTLES);
+    let (leader, _) = servers.await_stream_leader(stream);
+    let name = GroupName::new(servers.assigned(leader, stream).unwrap().group.name).unwrap();
+    let records = servers.disk(leader).store(&name).unwrap().messages.values();
+    let limits = jetwake::Limits::default();
+    let decode = |record| jetwake::wire::StreamMessage::decode(record, &limits).unwrap();
+    records.map(|record| char::from(decode(record).payload().to_vec()[0])).collect()
+}
+
+#[test]
+fn a_consumer_delivers_the_messages_that_have_replaced_those_it_saw() {
+    // The consumer is past the end, at the end, or before it.
+    for (retention, new) in ["limits", "workqueue", "interest"]
+        .into_iter()
+        .flat_map(|retention| [1, 2, 3].map(|count| (retention, &["x", "y", "z"][..count])))
+    {
+        let mut servers = with_stream(retention);
+        assert_eq!(consume(&mut servers), ["a", "b"]);
+        let earlier = disks(&servers);
+        put(&mut servers, &["c", "d"]);
+        assert_eq!(consume(&mut servers), ["c", "d"]);
+        restore_stream(&mut servers, &earlier);
+        put(&mut servers, new);
+        assert_eq!(consume(&mut servers), new, "{retention}");
+        assert!(servers.went_back > 0, "{retention} {new:?}");
+    }
+}
+
+#[test]
+fn a_consumer_stays_where_it_is_if_the_restored_stream_has_all_that_it_saw() {
+    let mut servers = with_stream("limits");
+    assert_eq!(consume(&mut servers), ["a", "b"]);
+    let earlier = disks(&servers);
+    put(&mut servers, &["c"]);
+    restore_stream(&mut servers, &earlier);
+    put(&mut servers, &["x"]);
+    assert_eq!((consume(&mut servers), servers.went_back), (vec!["x".to_owned()], 0));
+}
+
+#[test]
+fn a_mirror_sets_aside_what_its_origin_has_replaced_and_a_source_keeps_both() {
+    for new in [&["x"][..], &["x", "y"], &["x", "y", "z"]] {
+        let mut servers = with_stream("limits");
+        servers.js_create(json!({ "name": "M", "num_replicas": 3, "mirror": { "name": "S" } }));
+        servers.js_create(json!({ "name": "T", "num_replicas": 3, "sources": [{ "name": "S" }] }));
+        let earlier = disks(&servers);
+        put(&mut servers, &["c", "d"]);
+        assert_eq!(contents(&mut servers, "M"), "abcd");
+        restore_stream(&mut servers, &earlier);
+        put(&mut servers, new);
+        assert_eq!(contents(&mut servers, "M"), format!("ab{}", new.concat()));
+        assert_eq!(contents(&mut servers, "T"), format!("abcd{}", new.concat()));
+        assert_eq!([&servers.cut[..], &servers.set_aside].concat(), [4; 3], "the copies");
+    }
+}
+
+#[test]
+fn a_mirror_keeps_everything_and_stops_if_no_message_agrees() {
+    let mut servers = with_stream("limits");
+    ok(servers.js("STREAM.PURGE.S", ""));
+    servers.js_create(json!({ "name": "M", "num_replicas": 3, "mirror": { "name": "S" } }));
+    servers.wait(Duration::from_secs(3));
+    let earlier = disks(&servers);
+    put(&mut servers, &["c", "d"]);
+    restore_stream(&mut servers, &earlier);
+    put(&mut servers, &["x", "y", "z"]);
+    assert_eq!((contents(&mut servers, "M"), servers.cut.len()), ("cd".into(), 0));
+    let info = servers.js("STREAM.INFO.M", "");
+    assert!(info["mirror"]["error"].is_object(), "{info}");
+}
+
+#[test]
+fn the_readers_get_the_messages_of_the_history_that_an_operator_keeps() {
+    for retention in ["limits", "workqueue", "interest"] {
+        let mut servers = with_stream(retention);
+        let has_copies = retention == "limits";
+        if has_copies {
+            servers.js_create(json!({ "name": "M", "num_replicas": 3, "mirror": { "name": "S" } }));
+            servers
+                .js_create(json!({ "name": "T", "num_replicas": 3, "sources": [{ "name": "S" }] }));
+        }
+        assert_eq!(consume(&mut servers), ["a", "b"]);
+        // The first server misses a message, and is then rescued alone.
+        let earlier = disks(&servers);
+        put(&mut servers, &["k"]);
+        let kept = disks(&servers);
+        servers.stop_each(0..3);
+        let before: Vec<_> = earlier.into_iter().filter(|(at, ..)| *at == 0).collect();
+        let after = kept.into_iter().filter(|(at, ..)| *at != 0);
+        rewrite_groups(&mut servers, &[before, after.collect()].concat(), |_| true);
+        servers.start(0);
+        confirm_all(&mut servers, 0);
+        put(&mut servers, &["x", "y"]);
+        assert_eq!(consume(&mut servers), ["x", "y"]);
+
+        servers.start_each([1, 2]);
+        servers.wait(SETTLES);
+        let group = Some(servers.assigned(0, "S").unwrap().group.name);
+        ok(servers.call((0, META), Request::RescueFrom { server: server_name(1), group }));
+        confirm_all(&mut servers, 0);
+        let delivered = consume(&mut servers);
+        assert_eq!(delivered.last().map(String::as_str), Some("k"), "{retention}: {delivered:?}");
+        if has_copies {
+            assert_eq!(contents(&mut servers, "M"), "abk");
+            assert!(contents(&mut servers, "T").ends_with('k'));
+        }
+    }
+}
