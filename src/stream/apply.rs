@@ -20,6 +20,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use thiserror::Error;
 
+use super::SourcePosition;
 use super::catchup::cancel::Stopped;
 use super::changes::{Changes, ranges};
 use super::contents::{Applied, Contents};
@@ -368,7 +369,9 @@ impl Stream {
             return Ok(false);
         }
         if message.sourced {
-            self.apply_position(context, changes, record, fields.source);
+            let position =
+                fields.source.map(|field| SourcePosition { field, suffix: message.reply });
+            self.apply_position(context, changes, record, position);
         } else if let Some(error) = self.contents.wrong_last_message_id(fields) {
             self.contents.failed += 1;
             if let Some(mut publisher) = self.publisher() {
@@ -447,7 +450,7 @@ impl Stream {
         context: &mut Context<'_>,
         changes: &mut Changes,
         record: &Bytes,
-        source: Option<&[u8]>,
+        source: Option<SourcePosition<'_>>,
     ) {
         let Some((source, configured)) = source.zip(self.contents.configured.as_ref()) else {
             return;

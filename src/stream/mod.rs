@@ -108,7 +108,7 @@ pub(crate) use from_backup::{
     ANCESTORS, COPIED_UNTIL, RESTORE_MARK, RESTORE_SCHEDULES, state_for_backup,
 };
 pub use from_backup::{RESTORE_CREATED, RESTORE_PEERS, RESTORE_POSITIONS, UNCLAIMED_THROUGH};
-pub(crate) use origins::{Origins, Progress, source_field, source_key};
+pub(crate) use origins::{Origins, Progress, SourcePosition, source_field, source_key};
 pub use publish::Proposal;
 pub(crate) use publish::copy::NotCopied;
 pub(crate) use publish::header::Trace;

@@ -75,6 +75,16 @@ pub(crate) fn source_field(
     field
 }
 
+/// The position in its origin that a sourced message records.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SourcePosition<'a> {
+    /// The value of `Nats-Stream-Source`.
+    pub(crate) field: &'a [u8],
+    /// Continues the identity in that value. It takes the place of the entry's reply subject, so that
+    /// the message has the size that nats-server gives it.
+    pub(crate) suffix: &'a [u8],
+}
+
 /// The state of copying from one origin.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
@@ -105,14 +115,18 @@ impl Origins {
             .unwrap_or_default()
     }
 
-    /// Records the `Nats-Stream-Source` of an applied message.
-    pub(super) fn applied(&mut self, config: &StreamConfig, field: &[u8]) {
+    /// Records the position of an applied message.
+    pub(super) fn applied(&mut self, config: &StreamConfig, position: SourcePosition<'_>) {
         if !config.metadata.contains_key(RESTORE_POSITIONS) {
-            self.record(config, field);
+            self.record(config, position);
         }
     }
 
-    fn record(&mut self, config: &StreamConfig, field: &[u8]) {
+    fn record(
+        &mut self,
+        config: &StreamConfig,
+        SourcePosition { field, suffix }: SourcePosition<'_>,
+    ) {
         let mut parts = field.split(|byte| *byte == b' ');
         let [Some(origin), Some(sequence), Some(filters), Some(destinations), _, identity] =
             [(); 6].map(|()| parts.next())
@@ -136,6 +150,7 @@ impl Origins {
             let position = self.positions.entry(key).or_default();
             position.0 = Sequence::new(sequence);
             identity.unwrap_or_default().clone_into(&mut position.1);
+            position.1.extend_from_slice(suffix);
         }
     }
 
@@ -149,7 +164,7 @@ impl Origins {
             self.positions.retain(|key, _| keys.contains(key) || key.starts_with(letters));
         }
         for field in config.metadata.get(RESTORE_POSITIONS).iter().flat_map(|it| it.lines()) {
-            self.record(config, field.as_bytes());
+            self.record(config, SourcePosition { field: field.as_bytes(), suffix: &[] });
         }
     }
 

@@ -55,7 +55,7 @@ fn passing_runs_end_with_their_coverage() {
 fn nodes_on_the_storage_engine_recover_from_damaged_files() {
     let run =
         ["--disk", "engine", "--faults", "rot,snapshot", "--groups", "stream", "--nodes", "3"];
-    let output = sim(&[&run[..], &["--seeds", "30", "--minutes", "0.2"]].concat());
+    let output = sim(&[&run[..], &["--seed", "100", "--seeds", "30", "--minutes", "0.2"]].concat());
     let (printed, logged) = (output.succeeds(), output.stderr);
     let (reached, missing) = printed.split_once("states not reached").expect("a short run");
     for state in [
@@ -152,7 +152,9 @@ fn a_cluster_may_settle_before_an_engine_notices_free_space() {
 
 #[test]
 fn a_group_that_is_damaged_before_its_first_election_is_rescued() {
-    let printed = sim(&["--seed", "11600675", "--nodes", "3", "--minutes", "0.0625"]).succeeds();
+    let words =
+        "--seed 5 --nodes 3 --minutes 0.0625 --disk engine --groups stream --faults rot,crash";
+    let printed = sim(&Vec::from_iter(words.split(' '))).succeeds();
     let (_, missing) = printed.split_once("states not reached").expect("a short run");
     for state in ["files truncated", "groups rescued"] {
         assert!(!missing.contains(state), "{state}: {printed}");

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::parting::{split_time, with_time};
+use super::parting::{split_time, time_suffix};
 use crate::canary::inject_bug;
 use crate::command::Message;
 use crate::context::Context;
@@ -17,7 +17,9 @@ use crate::internal::trail::{Landmark, Trail};
 use crate::limits::Limits;
 use crate::raft::Raft;
 use crate::stream::index::Filters;
-use crate::stream::{NotCopied, Progress, Publisher, Stream, source_field, source_key};
+use crate::stream::{
+    NotCopied, Progress, Publisher, SourcePosition, Stream, source_field, source_key,
+};
 use crate::subject::is_valid_filter;
 use crate::subject_transform::Transform;
 use crate::time::{Duration, Time};
@@ -368,10 +370,10 @@ impl Link {
         if self.is_mirror {
             return publisher.copy_mirrored(context, raft, message, self.barrier);
         }
-        let timed = self.names_times.then(|| with_time(&self.proposing, original));
-        let identity = timed.as_deref().unwrap_or(&self.proposing);
-        let field = source_field(&self.key, *sequence, subject, identity);
-        publisher.copy_sourced(context, raft, message, &field, self.barrier)
+        let field = source_field(&self.key, *sequence, subject, &self.proposing);
+        let suffix = if self.names_times { time_suffix(original) } else { String::new() };
+        let position = SourcePosition { field: &field, suffix: suffix.as_bytes() };
+        publisher.copy_sourced(context, raft, message, position, self.barrier)
     }
 
     /// The state for stream info, given the stream's last stored sequence.

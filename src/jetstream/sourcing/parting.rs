@@ -55,17 +55,13 @@ impl Parting {
     }
 }
 
-/// An origin's identity with the time of a message, for `Nats-Stream-Source`. The low bits of the sequence
-/// expose a time that release 0.3.0 has copied to later messages.
-pub(super) fn with_time(identity: &str, message: &Message) -> String {
-    format!(
-        "{identity}{TIME_MARK}{:x}_{:x}",
-        message.time.as_nanos(),
-        message.sequence.get() as u16
-    )
+/// What a source's position adds to its origin's identity: the time of the last copied message. The low
+/// bits of the sequence expose a time that release 0.3.0 has copied to later positions.
+pub(super) fn time_suffix(message: &Message) -> String {
+    format!("{TIME_MARK}{:x}_{:x}", message.time.as_nanos(), message.sequence.get() as u16)
 }
 
-/// Splits what [`with_time`] has returned for the message at `sequence`.
+/// Splits an identity from the [`time_suffix`] of the message at `sequence`.
 pub(super) fn split_time(stored: &str, sequence: Sequence) -> (&str, Option<Landmark>) {
     let Some((identity, rest)) = stored.split_once(TIME_MARK) else { return (stored, None) };
     let landmark = rest.split_once('_').and_then(|(time, low_bits)| {
@@ -166,7 +162,7 @@ mod tests {
 
     #[test]
     fn a_time_counts_only_for_the_message_that_it_was_stored_with() {
-        let stored = with_time("abc-def.3", &marker(Sequence::new(7), 99));
+        let stored = format!("abc-def.3{}", time_suffix(&marker(Sequence::new(7), 99)));
         let landmark = Landmark { sequence: Sequence::new(7), time: 99 };
         assert_eq!(split_time(&stored, Sequence::new(7)), ("abc-def.3", Some(landmark)));
         assert_eq!(split_time(&stored, Sequence::new(8)), ("abc-def.3", None));

@@ -12,12 +12,15 @@ use super::batch::{Origin, Published};
 use super::checks::{Checks, Refusal, Staged};
 use super::counter::Waiting;
 use super::inflight::{Flight, Leadership, Pending, PendingKind};
-use super::{COMPRESS_ABOVE, LAST_FIRST, Publisher, header, header_edit, letters, prepare};
+use super::{
+    COMPRESS_ABOVE, LAST_FIRST, Publisher, header, header_edit, letters, prepare_with_reply,
+};
 use crate::command::Message;
 use crate::context::Context;
 use crate::ids::{RequestId, Sequence};
 use crate::limits::Limits;
 use crate::raft::Raft;
+use crate::stream::SourcePosition;
 use crate::stream::index::message_size;
 use crate::wire::{
     ApiError, DeleteRange, DiscardPolicy, EntryKind, RetentionPolicy, StreamMessageView,
@@ -170,7 +173,7 @@ impl Publisher<'_> {
         context: &mut Context<'_>,
         raft: &mut Raft,
         message: &Message,
-        source: &[u8],
+        SourcePosition { field: source, suffix }: SourcePosition<'_>,
         barrier: u64,
     ) -> Result<(), NotCopied> {
         self.leadership.check_ready(context).map_err(|_| NotCopied::Busy)?;
@@ -201,7 +204,7 @@ impl Publisher<'_> {
             _ if skips && checked.as_ref().err().is_none_or(Refusal::is_full) => {
                 return self.copy_gap(context, raft, sequence);
             }
-            Ok(checked) => prepare(context, None, message, checked)?,
+            Ok(checked) => prepare_with_reply(context, None, message, checked, suffix)?,
             // The message with the same id may never be committed.
             Err(Refusal::Error(e)) if e.is(&ApiError::STREAM_DUPLICATE_MESSAGE_CONFLICT) => {
                 return Err(NotCopied::Busy);

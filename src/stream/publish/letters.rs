@@ -18,6 +18,7 @@ use crate::event::ClientMessage;
 use crate::ids::Sequence;
 use crate::raft::Raft;
 use crate::sorted::SortedMap;
+use crate::stream::SourcePosition;
 use crate::stream::origins::{Origins, source_field};
 use crate::time::Time;
 use crate::wire::ApiError;
@@ -87,7 +88,13 @@ impl Publisher<'_> {
             let sequence = Sequence::new(*number);
             let field = source_field(&key, sequence, &subject, &listed.join(","));
             let message = Message { sequence, time: Time::ZERO, subject, header, payload };
-            match self.copy_sourced(context, raft, &message, &field, 0) {
+            match self.copy_sourced(
+                context,
+                raft,
+                &message,
+                SourcePosition { field: &field, suffix: &[] },
+                0,
+            ) {
                 Ok(()) => (receipt.last, receipt.gaps) = (*number, gaps),
                 Err(NotCopied::Busy) => break,
                 Err(NotCopied::Refused(error)) => {

@@ -429,14 +429,28 @@ pub(super) fn prepare(
     message: Published,
     checked: Checked,
 ) -> Result<Proposal, ApiError> {
+    prepare_with_reply(context, request, message, checked, &[])
+}
+
+/// Like [`prepare`], with bytes for the entry's reply subject, which no client sees.
+pub(super) fn prepare_with_reply(
+    context: &Context<'_>,
+    request: Option<RequestId>,
+    message: Published,
+    checked: Checked,
+    reply: &[u8],
+) -> Result<Proposal, ApiError> {
     let Checked { stored, header, payload, id, flight, sum, .. } = checked;
     let time = context.wall_time().as_timestamp();
     let sum = sum.map(|sum| (stored.clone(), sum));
     let (message, sequence) = (Published { header, payload, ..message }, flight.sequence);
     let pending = Pending { request, kind: PendingKind::Message(flight) };
-    let entry = match message.bytes() <= COMPRESS_ABOVE {
+    let entry = match message.bytes() <= COMPRESS_ABOVE && reply.is_empty() {
         true => Entry::Message { message, sequence, timestamp: time },
-        false => Entry::Encoded(compressed(&message.view(sequence, time))?),
+        false => Entry::Encoded(compressed(&StreamMessageView {
+            reply,
+            ..message.view(sequence, time)
+        })?),
     };
     let (subject, schedule, traced) = (Some(stored), None, false);
     Ok(Proposal { earlier: Vec::new(), entry, pending, id, subject, sum, time, schedule, traced })

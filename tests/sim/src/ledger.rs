@@ -18,6 +18,7 @@ use crate::known::Known;
 use crate::log::Log;
 use crate::membership::Voters;
 use crate::network::Machine;
+use crate::records::INCARNATION_SHIFT;
 use crate::records::{self, AppendEntry, MessageId};
 use crate::trace::digest;
 
@@ -225,6 +226,11 @@ impl Ledger {
     /// the process's term or an earlier one.
     pub fn applied(&mut self, group: GroupId, through: Index, term: Term, log: &Log) {
         let Some(ledger) = self.groups.get_mut(&group) else { return };
+        if through.get() >> INCARNATION_SHIFT > ledger.committed_through.get() >> INCARNATION_SHIFT
+        {
+            // A rescue has ended this history.
+            return;
+        }
         if through > ledger.committed_through {
             match ledger.by_term.last_mut() {
                 Some((last, index)) if term <= *last => *index = through,

@@ -60,6 +60,8 @@ pub(super) struct Losses {
     damaged_while_blank: SortedSet<Machine>,
     /// The members that were set aside after the faults.
     pub(super) rejoining: Vec<Machine>,
+    /// The end of a consumer's log when it last went back. The steps that do so follow.
+    pub(super) went_back_after: Option<Index>,
     /// The founder that has begun a second history, until it sets that aside.
     pub(super) blind_founder: Option<Machine>,
 }
@@ -502,7 +504,11 @@ impl Cluster {
         match &self.groups[reader.0 as usize] {
             GroupKind::Stream(config) if config.mirror.is_some() => self.allow_cut(reader),
             GroupKind::Stream(_) => {}
-            _ => self.worsen(reader, Harm::Lossy),
+            _ => {
+                let end = self.disks[machine.0].log(reader).map(Log::last);
+                self.losses[reader.0 as usize].went_back_after = end;
+                self.worsen(reader, Harm::Lossy);
+            }
         }
     }
 

@@ -76,7 +76,11 @@ impl Cluster {
         let is_ahead = |at: Machine| {
             self.disks[at.0].log(group).is_some_and(|it| it.snapshot_index() > status.applied)
         };
-        let has_recovered = !self.assigned.gone.contains(&group)
+        let is_going_back = self.losses[group.0 as usize]
+            .went_back_after
+            .is_some_and(|end| status.applied <= end || status.applied < status.last.index);
+        let has_recovered = !is_going_back
+            && !self.assigned.gone.contains(&group)
             && !self.may_be_forked(group)
             && self.losses[group.0 as usize].blind_founder.is_none()
             && !self.machines().into_iter().any(is_rival)
@@ -110,6 +114,7 @@ impl Cluster {
         let term = self.led_term(leader, group)?;
         self.ledger.resume(group, applied, term, self.disks[leader.0].log(group)?);
         self.consumer_floors.forget(group);
+        self.losses[group.0 as usize].went_back_after = None;
         self.end_fork(group);
         let incarnation = self.incarnation(leader, group);
         let checkers = Checkers::of_one_history(&self.setup.limits);
