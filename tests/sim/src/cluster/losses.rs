@@ -421,7 +421,15 @@ impl Cluster {
         else {
             return;
         };
-        if !self.recovers_groups() || self.assigned.is_volatile(group) {
+        if !self.recovers_groups() {
+            return;
+        }
+        if self.assigned.is_volatile(group) {
+            // It has a second member only while it moves off a server that was removed.
+            if matches!(command, Command::Report { report: Report::Rescued { .. }, .. }) {
+                self.coverage.count(waived::IN_MEMORY);
+                self.worsen(group, Harm::Lossy);
+            }
             return;
         }
         let is_former = self.is_former(machine, group);

@@ -142,7 +142,8 @@ impl Cluster {
         self.note(None, "restores declared");
         for &machine in machines {
             let now = self.processes[machine.0].clock.shows(self.now);
-            self.disks[machine.0].declare_restore(DeclaredRestore::at(now));
+            self.disks[machine.0]
+                .declare_restore(DeclaredRestore::at(now), self.setup.groups.len() as u32);
             for group in Vec::from_iter(self.disks[machine.0].groups()) {
                 let stored =
                     self.disks[machine.0].log(group).and_then(|log| log.standing().cloned());

@@ -10,6 +10,7 @@ use jetwake::ids::{GroupId, Index, Term};
 use super::Cluster;
 use crate::checkers::{Checkers, Scene, Seen, Sight};
 use crate::coverage::waived;
+use crate::ledger;
 use crate::network::Machine;
 use crate::numbers::Member;
 use crate::record::Kind;
@@ -79,7 +80,11 @@ impl Cluster {
         let is_going_back = self.losses[group.0 as usize]
             .went_back_after
             .is_some_and(|end| status.applied <= end || status.applied < status.last.index);
+        // Clients may know the effects of an earlier leader's records, which are no news.
+        let next = disk.log(group)?.record(status.applied.next()).and_then(ledger::read);
+        let has_inherited = next.is_some_and(|(_, record)| record.term < term);
         let has_recovered = !is_going_back
+            && !has_inherited
             && !self.assigned.gone.contains(&group)
             && !self.may_be_forked(group)
             && self.losses[group.0 as usize].blind_founder.is_none()

@@ -36,7 +36,9 @@ impl Disk {
     }
 
     /// Marks the disk of a stopped machine as restored.
-    pub(crate) fn declare_restore(&mut self, declaration: DeclaredRestore) {
+    pub(crate) fn declare_restore(&mut self, declaration: DeclaredRestore, configured: u32) {
+        // A configured group that has written nothing counts as stored and intact.
+        (0..configured).for_each(|group| _ = self.groups.entry(GroupId(group)).or_default());
         let in_files = self.groups.iter_mut().filter(|(group, _)| !self.in_memory.contains(group));
         for (_, GroupDisk { log, .. }) in in_files {
             let stored = log.current().standing().cloned().unwrap_or_default();
