@@ -287,6 +287,10 @@ impl Cluster {
             self.note_consent(group);
             self.fork(group);
         }
+        // The consent also covers the groups whose deletion the smaller side has missed.
+        for group in &self.assigned.gone {
+            self.operator.confirmed.insert(*group, self.now);
+        }
         self.ask(smaller[0], GroupId(0), Request::Rescue { confirm: true, group: None });
         let lasts = self.setup.timers.lost_quorum * 2..self.setup.timers.lost_quorum * 4;
         self.advance(self.now + dice.duration(&lasts));
