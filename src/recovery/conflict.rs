@@ -51,15 +51,18 @@ fn has_no_later_write(facts: &Facts<'_>, own: &Replica, other: &Replica) -> bool
             facts.disk.is_bypassed && is_same_incarnation && kept.is_some_and(is_kept)
         }
         Some(kept) => is_kept(kept),
-        None => could_be_left_without_consent(facts, own),
+        None => could_be_left_without_consent(facts, own, other),
     }
 }
 
 /// Whether a group goes on without this replica by itself, because that loses no message.
-fn could_be_left_without_consent(facts: &Facts<'_>, own: &Replica) -> bool {
+fn could_be_left_without_consent(facts: &Facts<'_>, own: &Replica, other: &Replica) -> bool {
     let is_member = own.members.contains(&facts.me) || own.previous_members.contains(&facts.me);
-    // It has committed nothing without the other member.
-    let is_one_of_two = own.members.len().max(own.previous_members.len()) == 2;
+    // It has committed nothing without its partner, which is in the other history.
+    let mut partners =
+        own.members.iter().chain(&own.previous_members).filter(|peer| **peer != facts.me);
+    let is_one_of_two = own.members.len().max(own.previous_members.len()) == 2
+        && partners.all(|partner| other.members.contains(partner));
     let is_moved_off =
         facts.assignment.is_some_and(|assigned| !assigned.servers.contains(&facts.me));
     let has_rescued_meta = facts.cluster.first_update > 0;
