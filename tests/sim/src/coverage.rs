@@ -38,6 +38,7 @@ pub(crate) mod waived {
     pub(crate) const REPEATED_COPIES: &str = "sources that may repeat an id";
     pub(crate) const IMPAIRED_VOTES: &str = "votes of impaired members";
     pub(crate) const FORMER_LEADERS: &str = "elections won by former members";
+    pub(crate) const UNHEARD_LEADERS: &str = "checks of former leaders out of reach";
     pub(crate) const LIFTED_BUDGETS: &str = "memory budgets lifted";
 
     pub(crate) const ALL: &[&str] = &[
@@ -64,6 +65,7 @@ pub(crate) mod waived {
         REPEATED_COPIES,
         IMPAIRED_VOTES,
         FORMER_LEADERS,
+        UNHEARD_LEADERS,
         LIFTED_BUDGETS,
         "refusals left unchecked",
         "snapshots left unchecked",

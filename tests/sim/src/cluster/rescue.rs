@@ -186,16 +186,20 @@ impl Cluster {
             else {
                 continue;
             };
+            let is_current = |at: &Machine| {
+                !self.is_former(*at, group)
+                    && self.status(*at, group).is_some()
+                    && !self.network.is_cut(*at, leader)
+            };
+            let current: Vec<_> = self.machines().into_iter().filter(is_current).collect();
+            if current.is_empty() {
+                continue;
+            }
             // Only a server that it sends to can respond.
             let members = self.status(leader, group).map(|led| self.machines_of(&led.members));
-            let is_current = |at| {
-                !self.is_former(at, group)
-                    && (!self.operator.has_parted
-                        || members.as_ref().is_some_and(|members| members.contains(&at)))
-                    && self.status(at, group).is_some()
-                    && !self.network.is_cut(at, leader)
-            };
-            if !self.machines().into_iter().any(is_current) {
+            let is_heard = members.iter().flatten().any(|member| current.contains(member));
+            if self.operator.has_parted && !is_heard {
+                self.coverage.count(waived::UNHEARD_LEADERS);
                 continue;
             }
             let since = before.get(&group).copied().unwrap_or(self.now);
