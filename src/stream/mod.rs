@@ -56,6 +56,7 @@ mod schedule;
 mod scrub;
 mod serving;
 mod sole_replica;
+pub(crate) mod source_position;
 mod space;
 mod staging;
 mod state;

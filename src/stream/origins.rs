@@ -8,7 +8,6 @@
 //! Upstream: `composeIName`, `genSourceHeader`, `streamAndSeq` and `sourceInfo` in
 //! `server/stream.go`.
 
-use alloc::borrow::ToOwned;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -17,6 +16,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::contents::Contents;
 use super::publish::{header, letters};
+use super::source_position::CommittedPosition;
 use super::{RESTORE_POSITIONS, Stream};
 use crate::command::StoreChange;
 use crate::event::StoreMark;
@@ -80,7 +80,7 @@ pub(crate) fn source_field(
 pub(crate) struct SourcePosition<'a> {
     /// The value of `Nats-Stream-Source`.
     pub(crate) field: &'a [u8],
-    /// Continues the identity in that value. It takes the place of the entry's reply subject, so that
+    /// Names the original as a landmark. It takes the place of the entry's reply subject, so that
     /// the message has the size that nats-server gives it.
     pub(crate) suffix: &'a [u8],
 }
@@ -98,8 +98,8 @@ pub(crate) struct Progress {
 /// A stream's knowledge of its origins.
 #[derive(Debug, Default)]
 pub(crate) struct Origins {
-    /// By [`source_key`], the last stored sequence and the identity of the origin that had it.
-    positions: SortedMap<Vec<u8>, (Sequence, Vec<u8>)>,
+    /// By [`source_key`].
+    positions: SortedMap<Vec<u8>, CommittedPosition>,
     /// On the leader, the progress of the mirror or of each source, in the configuration's order.
     pub(crate) progress: Vec<Progress>,
     /// Whether this replica leads a mirror that has come close to its origin.
@@ -107,12 +107,15 @@ pub(crate) struct Origins {
 }
 
 impl Origins {
-    /// The last committed sequence of a source, and the identity of its origin if that is known.
-    pub(crate) fn position(&self, key: &str) -> (Sequence, String) {
-        let found = self.positions.get(key.as_bytes());
-        found
-            .map(|(at, identity)| (*at, String::from_utf8_lossy(identity).into()))
-            .unwrap_or_default()
+    /// The committed position in a source.
+    pub(crate) fn position(&self, key: &str) -> CommittedPosition {
+        self.positions.get(key.as_bytes()).cloned().unwrap_or_default()
+    }
+
+    /// Each position as snapshots and stores have it.
+    fn texts(&self) -> SortedMap<Vec<u8>, (Sequence, Vec<u8>)> {
+        let all = self.positions.iter();
+        all.map(|(key, at)| (key.clone(), (at.sequence, at.text(usize::MAX)))).collect()
     }
 
     /// Records the position of an applied message.
@@ -139,7 +142,7 @@ impl Origins {
         if is_letter(&key) && !self.positions.contains_key(&key) {
             // The number of a dead letter is a time, so this forgets the longest idle consumer.
             let senders = || self.positions.iter().filter(|(key, _)| is_letter(key));
-            let idle = senders().min_by_key(|(_, (last, _))| *last).map(|(key, _)| key.clone());
+            let idle = senders().min_by_key(|(_, last)| last.sequence).map(|(key, _)| key.clone());
             if let Some(idle) = idle.filter(|_| senders().count() >= MAX_UNCONFIGURED) {
                 self.positions.remove(&idle);
             }
@@ -148,9 +151,7 @@ impl Origins {
             is_letter(&key) || self.positions.len() < config.sources.len() + 2 * MAX_UNCONFIGURED;
         if sequence != u64::MAX && (has_room || self.positions.contains_key(&key)) {
             let position = self.positions.entry(key).or_default();
-            position.0 = Sequence::new(sequence);
-            identity.unwrap_or_default().clone_into(&mut position.1);
-            position.1.extend_from_slice(suffix);
+            position.advance(Sequence::new(sequence), identity.unwrap_or_default(), suffix);
         }
     }
 
@@ -171,8 +172,9 @@ impl Origins {
     /// The value of [`RESTORE_POSITIONS`], unless there is no position.
     pub(super) fn for_backup(&self) -> Option<String> {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let line = |(key, (sequence, identity)): (&Vec<u8>, &(Sequence, Vec<u8>))| {
-            text(&source_field(&text(key), *sequence, b"_", &text(identity)))
+        // One landmark keeps the metadata small.
+        let line = |(key, position): (&Vec<u8>, &CommittedPosition)| {
+            text(&source_field(&text(key), position.sequence, b"_", &text(&position.text(1))))
         };
         let lines: Vec<_> = self.positions.iter().map(line).collect();
         (!lines.is_empty()).then(|| lines.join("\n"))
@@ -180,14 +182,17 @@ impl Origins {
 
     /// The positions as a snapshot has them.
     pub(super) fn states(&self) -> SourceStates {
-        let all = self.positions.iter();
+        let texts = self.texts();
+        let all = texts.iter();
         all.map(|(name, (sequence, identity))| SourceState { name, sequence: *sequence, identity })
             .collect()
     }
 
     /// Replaces the positions with those of a snapshot.
     pub(super) fn install(&mut self, states: &SourceStates) {
-        let position = |it: SourceState<'_>| (it.name.into(), (it.sequence, it.identity.into()));
+        let position = |state: SourceState<'_>| {
+            (state.name.into(), CommittedPosition::stored(state.sequence, state.identity))
+        };
         self.positions = states.iter().map(position).collect();
     }
 
@@ -202,14 +207,19 @@ impl Origins {
             &mut entry,
         );
         if !self.positions.is_empty() {
-            entry.extend(postcard::to_allocvec(&self.positions).unwrap_or_default());
+            entry.extend(postcard::to_allocvec(&self.texts()).unwrap_or_default());
         }
         Some(StoreChange::Configure(entry.freeze()))
     }
 
     /// Restores the positions that follow a persisted configuration.
     pub(super) fn restore(&mut self, persisted: &Bytes) {
-        self.positions = postcard::from_bytes(persisted).unwrap_or_default();
+        let texts: SortedMap<Vec<u8>, (Sequence, Vec<u8>)> =
+            postcard::from_bytes(persisted).unwrap_or_default();
+        let stored = |(key, (sequence, text)): (_, (_, Vec<u8>))| {
+            (key, CommittedPosition::stored(sequence, &text))
+        };
+        self.positions = texts.into_iter().map(stored).collect();
     }
 }
 

@@ -4,9 +4,10 @@ use bytes::Bytes;
 use jetwake::event::{ConsumerAction, Request};
 use jetwake::ids::Sequence;
 use jetwake::time::Duration;
+use jetwake::wire::ApiError;
 use serde_json::json;
 
-use crate::rig::{META, Servers, api, stream_config};
+use crate::rig::{META, Servers, api, ok, stream_config};
 
 fn stream(name: &str, more: &str) -> String {
     stream_config(name, 3, more)
@@ -539,4 +540,30 @@ fn a_new_stream_quickly_elects_its_preferred_leader() {
         leaders.insert(leader);
     }
     assert!(leaders.len() > 1, "not always the same");
+}
+
+#[test]
+fn a_deposed_leader_does_not_deny_a_stream_that_its_successor_has_created() {
+    let mut servers = Servers::led(3);
+    let deposed = servers.meta_leader();
+    servers.cut_off(deposed, true);
+    let other_leader = |servers: &Servers| {
+        (0..3).find(|at| {
+            *at != deposed && servers.node(*at).status(META).unwrap().leader_since.is_some()
+        })
+    };
+    servers.wait_for("a successor", |servers| other_leader(servers).is_some());
+    servers.wait(Duration::from_millis(100));
+    let successor = other_leader(&servers).unwrap();
+    ok(servers.call((successor, META), api("STREAM.CREATE.S", r#"{"name":"S"}"#)));
+    let requests = [
+        api("STREAM.INFO.S", ""),
+        api("STREAM.DELETE.S", ""),
+        api("CONSUMER.CREATE.S.C", r#"{"stream_name":"S","config":{"durable_name":"C"}}"#),
+    ];
+    for id in requests.map(|request| servers.ask(deposed, META, request)) {
+        servers.wait_for("an answer", |servers| servers.answers.contains_key(&id));
+        let answer = servers.answer(id).unwrap();
+        assert_eq!(answer["error"]["description"], ApiError::CLUSTER_NOT_LEADER.description[..]);
+    }
 }

@@ -175,7 +175,7 @@ fn with_source_positions(groups: &Groups, id: GroupId, json: Bytes) -> Bytes {
     let places = json.windows(NEXT.len()).enumerate().rev().filter(|(_, it)| *it == NEXT);
     let keys: Vec<_> = stream.config().source_keys().collect();
     for ((at, _), key) in places.zip(keys.iter().rev()) {
-        if let sequence @ 1.. = stream.origins.position(key).0.get() {
+        if let sequence @ 1.. = stream.origins.position(key).sequence.get() {
             extended.splice(at..at, alloc::format!(r#","seq":{sequence}"#).into_bytes());
         }
     }

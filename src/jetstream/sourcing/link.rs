@@ -7,7 +7,6 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::parting::{split_time, time_suffix};
 use crate::canary::inject_bug;
 use crate::command::Message;
 use crate::context::Context;
@@ -17,6 +16,7 @@ use crate::internal::trail::{Landmark, Trail};
 use crate::limits::Limits;
 use crate::raft::Raft;
 use crate::stream::index::Filters;
+use crate::stream::source_position::{CommittedPosition, marks_of};
 use crate::stream::{
     NotCopied, Progress, Publisher, SourcePosition, Stream, source_field, source_key,
 };
@@ -130,11 +130,10 @@ impl Link {
     ) -> Self {
         let (key, is_mirror) =
             (source_key(source, consumer.as_ref()), stream.config().mirror.is_some());
-        let (received, identity) = match is_mirror {
-            true => (stream.copied_through(), String::new()),
+        let CommittedPosition { sequence: received, identity, trail } = match is_mirror {
+            true => CommittedPosition { sequence: stream.copied_through(), ..Default::default() },
             false => stream.origins.position(&key),
         };
-        let (identity, landmark) = split_time(&identity, received);
         inject_bug!(
             limits,
             MirrorResumesLate,
@@ -159,9 +158,9 @@ impl Link {
             transforms: transforms.collect(),
             received,
             newest: newest.map(|(_, time)| Time::from_nanos(time.cast_unsigned())),
-            trail: landmark.into_iter().collect(),
-            proposing: identity.into(),
-            identity: identity.into(),
+            trail,
+            proposing: identity.clone(),
+            identity,
             committed: received,
             ..Self::default()
         }
@@ -371,7 +370,8 @@ impl Link {
             return publisher.copy_mirrored(context, raft, message, self.barrier);
         }
         let field = source_field(&self.key, *sequence, subject, &self.proposing);
-        let suffix = if self.names_times { time_suffix(original) } else { String::new() };
+        let landmark = Landmark { sequence: *sequence, time: original.time.as_timestamp() };
+        let suffix = if self.names_times { marks_of(&[landmark]) } else { String::new() };
         let position = SourcePosition { field: &field, suffix: suffix.as_bytes() };
         publisher.copy_sourced(context, raft, message, position, self.barrier)
     }

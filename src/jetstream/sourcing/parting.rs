@@ -3,8 +3,6 @@
 //! Each request names messages that the link has copied. An origin that contradicts them responds with a
 //! [`Parting`]. A source then copies again from there. A mirror narrows the place down, and is cut there.
 
-use alloc::format;
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -21,8 +19,6 @@ use crate::time::Time;
 const MAX_PROBES: usize = 96;
 /// The adjacent messages with which a mirror begins a search.
 const ADJACENT: u64 = 16;
-/// Precedes the time that a source adds to its origin's identity.
-const TIME_MARK: &str = "-@";
 
 fn marker(sequence: Sequence, time: i64) -> Message {
     let time = Time::from_nanos(time.cast_unsigned());
@@ -53,22 +49,6 @@ impl Parting {
             <&[Message; 4]>::try_from(markers).ok()?.each_ref().map(|marker| marker.sequence);
         Some(Self { agreed, passed, bound, differs })
     }
-}
-
-/// What a source's position adds to its origin's identity: the time of the last copied message. The low
-/// bits of the sequence expose a time that release 0.3.0 has copied to later positions.
-pub(super) fn time_suffix(message: &Message) -> String {
-    format!("{TIME_MARK}{:x}_{:x}", message.time.as_nanos(), message.sequence.get() as u16)
-}
-
-/// Splits an identity from the [`time_suffix`] of the message at `sequence`.
-pub(super) fn split_time(stored: &str, sequence: Sequence) -> (&str, Option<Landmark>) {
-    let Some((identity, rest)) = stored.split_once(TIME_MARK) else { return (stored, None) };
-    let landmark = rest.split_once('_').and_then(|(time, low_bits)| {
-        let is_current = u16::from_str_radix(low_bits, 16).ok()? == sequence.get() as u16;
-        is_current.then_some(Landmark { sequence, time: i64::from_str_radix(time, 16).ok()? })
-    });
-    (identity, landmark)
 }
 
 /// A mirror's messages up to `upper`, at growing distances, and its newest one. A search begins with
@@ -158,14 +138,5 @@ mod tests {
                 assert_eq!(result, expected, "from {first}, common {common}, offset {offset}");
             }
         }
-    }
-
-    #[test]
-    fn a_time_counts_only_for_the_message_that_it_was_stored_with() {
-        let stored = format!("abc-def.3{}", time_suffix(&marker(Sequence::new(7), 99)));
-        let landmark = Landmark { sequence: Sequence::new(7), time: 99 };
-        assert_eq!(split_time(&stored, Sequence::new(7)), ("abc-def.3", Some(landmark)));
-        assert_eq!(split_time(&stored, Sequence::new(8)), ("abc-def.3", None));
-        assert_eq!(split_time("abc", Sequence::new(7)), ("abc", None));
     }
 }

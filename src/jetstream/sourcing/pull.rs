@@ -245,10 +245,13 @@ impl Sourcing {
         pull.report_at = now + HOLD;
         pull.tempo.note_batch(now, batch.pending);
         pull.search = None;
-        if let Some(last) = messages.last().filter(|_| !link.is_mirror) {
-            link.trail.pass(Landmark { sequence: last.sequence, time: last.time.as_timestamp() });
+        for message in messages {
+            if !link.is_mirror {
+                let time = message.time.as_timestamp();
+                link.trail.pass(Landmark { sequence: message.sequence, time });
+            }
+            link.receive(message);
         }
-        messages.into_iter().for_each(|message| link.receive(message));
         link.skip(batch.through);
         link.hear(now, Some(batch.pending));
         let (last, own) = (batch.last, link.received());

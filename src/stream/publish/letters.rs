@@ -20,6 +20,7 @@ use crate::raft::Raft;
 use crate::sorted::SortedMap;
 use crate::stream::SourcePosition;
 use crate::stream::origins::{Origins, source_field};
+use crate::stream::source_position::CommittedPosition;
 use crate::time::Time;
 use crate::wire::ApiError;
 use crate::wire::control::{LetterOffer, LetterReceipt};
@@ -69,7 +70,7 @@ impl Publisher<'_> {
         // A stream without a logged configuration keeps no positions.
         self.contents.configured.as_ref()?;
         let proposed = &mut self.leadership.letters;
-        proposed.retain(|key, (last, _)| *last > self.origins.position(key).0.get());
+        proposed.retain(|key, (last, _)| *last > self.origins.position(key).sequence.get());
         let (last, mut gaps) = proposed.remove(&key).unwrap_or(committed);
         gaps.retain(|(_, to)| Some(*to) >= offer.floor);
         let (mut receipt, mut refusal) = (LetterReceipt { last, gaps, ..Default::default() }, None);
@@ -115,7 +116,7 @@ impl Publisher<'_> {
 impl Origins {
     /// A consumer's committed position.
     pub(crate) fn last_letter(&self, names: &str) -> Position {
-        let (last, gaps) = self.position(&key(names));
+        let CommittedPosition { sequence: last, identity: gaps, .. } = self.position(&key(names));
         let gaps = gaps.split(',').filter_map(|gap| {
             let (from, to) = gap.split_once('-')?;
             from.parse().ok().zip(to.parse().ok())

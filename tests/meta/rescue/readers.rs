@@ -1,5 +1,7 @@
 //! Consumers, mirrors and sources whose stream has gone back, although nobody declared a restore.
 
+use jetwake::event::Damage;
+
 use super::*;
 
 const SETTLES: Duration = Duration::from_secs(30);
@@ -182,7 +184,56 @@ fn the_readers_get_the_messages_of_the_history_that_an_operator_keeps() {
         assert_eq!(delivered.last().map(String::as_str), Some("k"), "{retention}: {delivered:?}");
         if has_copies {
             assert_eq!(contents(&mut servers, "M"), "abk");
-            assert!(contents(&mut servers, "T").ends_with('k'));
+            assert_eq!(contents(&mut servers, "T"), "abxyk");
         }
+    }
+}
+
+#[test]
+fn a_source_with_a_new_leader_copies_nothing_twice_from_the_history_that_an_operator_keeps() {
+    let mut servers = with_stream("limits");
+    servers.js_create(json!({ "name": "T", "num_replicas": 3, "sources": [{ "name": "S" }] }));
+    put(&mut servers, &["c"]);
+    let earlier = disks(&servers);
+    put(&mut servers, &["d"]);
+    assert_eq!(contents(&mut servers, "T"), "abcd");
+    // The replicas of the origin lose their last message, and are marked as of another history.
+    let name = GroupName::new(servers.assigned(0, "S").unwrap().group.name).unwrap();
+    servers.stop_each(0..3);
+    let found = vec![Damage { file: "fork".into(), offset: None, what: "restored".into() }];
+    let status = RecoveryStatus::Impaired(Impairment { lost: Loss::Everything, found });
+    let mark =
+        Command::Write { group: META, id: WriteId::new(0), change: LogChange::Standing(status) };
+    let marks = (0..3).map(|at| (at, name.clone(), mark.clone()));
+    rewrite_groups(&mut servers, &[earlier, marks.collect()].concat(), |group| *group == name);
+    servers.start_each(0..3);
+    confirm_all(&mut servers, 0);
+    put(&mut servers, &["x"]);
+    assert_eq!(contents(&mut servers, "T"), "abcdx");
+}
+
+#[test]
+fn a_stream_removes_acknowledged_jobs_again_after_it_has_lost_their_removal() {
+    for (retention, is_rescued) in [("workqueue", false), ("workqueue", true), ("interest", true)] {
+        let mut servers = with_stream(retention);
+        let earlier = disks(&servers);
+        assert_eq!(consume(&mut servers), ["a", "b"]);
+        assert_eq!(contents(&mut servers, "S"), "");
+        if is_rescued {
+            // The survivor has the messages, but none of the later records.
+            let name = GroupName::new(servers.assigned(0, "S").unwrap().group.name).unwrap();
+            servers.stop_each(0..3);
+            for at in [1, 2] {
+                servers.servers[at].disk.perform(Command::EraseGroup(name.clone()));
+            }
+            let kept: Vec<_> = earlier.into_iter().filter(|(at, ..)| *at == 0).collect();
+            rewrite_groups(&mut servers, &kept, |group| *group == name);
+            servers.start_each(0..3);
+            confirm_all(&mut servers, 0);
+        } else {
+            restore_stream(&mut servers, &earlier);
+        }
+        assert_eq!(consume(&mut servers), [""; 0], "{retention}");
+        assert_eq!(contents(&mut servers, "S"), "", "{retention} {is_rescued}");
     }
 }

@@ -39,6 +39,7 @@ pub(crate) mod waived {
     pub(crate) const IMPAIRED_VOTES: &str = "votes of impaired members";
     pub(crate) const FORMER_LEADERS: &str = "elections won by former members";
     pub(crate) const UNHEARD_LEADERS: &str = "checks of former leaders out of reach";
+    pub(crate) const UNREPORTED_RESCUE: &str = "applies ahead of a rescue's report";
     pub(crate) const LIFTED_BUDGETS: &str = "memory budgets lifted";
 
     pub(crate) const ALL: &[&str] = &[
@@ -66,6 +67,7 @@ pub(crate) mod waived {
         IMPAIRED_VOTES,
         FORMER_LEADERS,
         UNHEARD_LEADERS,
+        UNREPORTED_RESCUE,
         LIFTED_BUDGETS,
         "refusals left unchecked",
         "snapshots left unchecked",

@@ -1,13 +1,17 @@
 //! The requests of one group's clients and the responses, against which the replicas are checked.
 
+mod stretch;
+
 use bytes::Bytes;
 use hashbrown::HashMap;
 use jetwake::ids::Sequence;
 use jetwake::sorted::{SortedMap, SortedSet};
 use rustc_hash::FxBuildHasher;
 
+use self::stretch::Stretch;
 use crate::administration::Administration;
 use crate::batches::{Batch, Place};
+use crate::coverage::{CHECKED, CHECKED_UNTIL_DESTROYED, Coverage, UNCHECKED_IN_GROUP};
 use crate::deliveries::Deliveries;
 use crate::reference::Reference;
 
@@ -71,6 +75,14 @@ pub struct History {
     pub administration: Administration,
     /// Whether the group may have lost acknowledged changes. Other rules then decide which.
     is_lossy: bool,
+    /// Whether it may also have used sequences again.
+    has_forgotten: bool,
+    /// After a loss, what the group owes since it has recovered; `None` until then.
+    stretch: Option<Stretch>,
+    /// After a loss, the messages that were acknowledged under all rules, with their sequences in a stream.
+    checked: SortedMap<usize, Option<Sequence>>,
+    /// The messages that were removed under all rules before a loss.
+    removed: SortedSet<usize>,
     /// The sequences at which a rescue has kept another message than the one that was committed.
     disputed: SortedSet<Sequence>,
     /// The messages of a survivor's records that the lost majority had replaced.
@@ -79,9 +91,82 @@ pub struct History {
 
 impl History {
     /// Notes that the group may have lost acknowledged changes.
-    pub(crate) fn note_loss(&mut self) {
+    pub(crate) fn note_loss(&mut self, has_forgotten: bool) {
+        self.suspend();
         self.is_lossy = true;
+        self.has_forgotten |= has_forgotten;
         self.deliveries.forget_responses();
+    }
+
+    /// Ends the part of the history that the rules cover.
+    pub(crate) fn suspend(&mut self) {
+        if !self.is_lossy {
+            let messages = self.by_sequence.iter().map(|(at, number)| (*number, Some(*at)));
+            self.checked
+                .extend(messages.chain(self.committed.iter().map(|number| (*number, None))));
+        }
+        let gone = self.followed().filter(|(number, sequence)| self.is_gone(*number, *sequence));
+        let gone: Vec<_> = gone.map(|(number, _)| number).collect();
+        self.removed.extend(gone);
+        self.stretch = None;
+    }
+
+    /// Applies the rules again, from a recovered leader that has these messages or entries, by id.
+    pub(crate) fn resume(&mut self, held: impl Iterator<Item = (Bytes, Option<Sequence>)>) {
+        let mut stretch = Stretch::beginning_at(self.publications.len());
+        if self.has_forgotten {
+            self.by_sequence.clear();
+            self.acknowledged.values_mut().for_each(SortedSet::clear);
+            self.disputed.clear();
+        }
+        for (id, sequence) in held {
+            let Some(number) = self.by_id.get(&id).copied().filter(|at| self.is_stored(*at)) else {
+                continue;
+            };
+            let Some(sequence) = sequence else {
+                stretch.entries.insert(number);
+                continue;
+            };
+            if self.has_forgotten {
+                self.by_sequence.insert(sequence, number);
+                self.acknowledged.entry(number).or_default().insert(sequence);
+            }
+            if self.by_sequence.get(&sequence) == Some(&number) {
+                stretch.messages.insert(sequence, number);
+            }
+        }
+        self.stretch = Some(stretch);
+    }
+
+    /// The stretch in which a message was first published, if that still lasts.
+    fn stretch_of(&mut self, number: usize) -> Option<&mut Stretch> {
+        self.stretch.as_mut().filter(|stretch| number >= stretch.first_publication)
+    }
+
+    /// The number and sequence of each acknowledged message that the rules cover.
+    fn followed(&self) -> impl Iterator<Item = (usize, Sequence)> {
+        let stretch = self.stretch.as_ref().map(|stretch| &stretch.messages);
+        let messages = if self.is_lossy { stretch } else { Some(&self.by_sequence) };
+        messages.into_iter().flatten().map(|(sequence, number)| (*number, *sequence))
+    }
+
+    /// Counts the acknowledged messages by whether every rule applied to them. A fault has destroyed
+    /// the last copies at the `destroyed` sequences.
+    pub(crate) fn count_checked(&self, destroyed: &[Sequence], coverage: &mut Coverage) {
+        if !self.is_lossy {
+            return coverage.add(CHECKED, self.acknowledged_count() as u64);
+        }
+        let entries = self.stretch.iter().flat_map(|stretch| stretch.entries.iter().copied());
+        let followed: SortedSet<_> =
+            self.followed().map(|(number, _)| number).chain(entries).collect();
+        let destroyed: SortedSet<_> = destroyed.iter().copied().collect();
+        for number in self.acknowledged.keys().chain(&self.committed) {
+            coverage.count(match self.checked.get(number) {
+                Some(_) if followed.contains(number) || self.removed.contains(number) => CHECKED,
+                Some(Some(sequence)) if destroyed.contains(sequence) => CHECKED_UNTIL_DESTROYED,
+                _ => UNCHECKED_IN_GROUP,
+            });
+        }
     }
 
     /// Allows either of two messages at a sequence.
@@ -98,6 +183,10 @@ impl History {
     /// Records that a plain group has acknowledged a message. Returns true the first time.
     pub fn commit(&mut self, number: usize) -> bool {
         self.acknowledgements += 1;
+        if let Some(stretch) = self.stretch_of(number) {
+            stretch.entries.insert(number);
+            self.checked.insert(number, None);
+        }
         self.committed.insert(number)
     }
 
@@ -111,9 +200,11 @@ impl History {
         !self.committed.is_empty()
     }
 
-    /// Every message that a plain group has acknowledged.
+    /// Every message that a plain group has acknowledged, and cannot have lost.
     pub fn committed(&self) -> impl Iterator<Item = &Publication> {
-        self.committed.iter().filter_map(|number| self.publications.get(*number))
+        let stretch = self.stretch.as_ref().map(|stretch| &stretch.entries);
+        let entries = if self.is_lossy { stretch } else { Some(&self.committed) };
+        entries.into_iter().flatten().filter_map(|number| self.publications.get(*number))
     }
 
     /// Adds a message before it is published, and returns its number.
@@ -140,6 +231,12 @@ impl History {
     /// It contradicts an earlier acknowledgement.
     pub fn acknowledge(&mut self, number: usize, sequence: Sequence) -> Result<bool, String> {
         self.acknowledgements += 1;
+        if self.has_forgotten && self.stretch_of(number).is_none() {
+            // The sequence may be of any of the group's histories.
+            let is_first = !self.acknowledged.contains_key(&number);
+            self.acknowledged.entry(number).or_default();
+            return Ok(is_first);
+        }
         if self.revived.contains(&number)
             && self.by_sequence.get(&sequence).is_some_and(|it| *it != number)
         {
@@ -168,6 +265,10 @@ impl History {
         self.acknowledged.entry(number).or_default().insert(sequence);
         if !self.disputed.contains(&sequence) {
             self.by_sequence.insert(sequence, number);
+        }
+        if let Some(stretch) = self.stretch_of(number) {
+            stretch.messages.insert(sequence, number);
+            self.checked.insert(number, Some(sequence));
         }
         Ok(first)
     }
@@ -238,7 +339,7 @@ impl History {
 
     /// Every acknowledged message that cannot have been removed.
     pub fn kept(&self) -> impl Iterator<Item = (usize, Sequence)> {
-        self.acknowledged().filter(|(number, sequence)| !self.is_gone(*number, *sequence))
+        self.followed().filter(|(number, sequence)| !self.is_gone(*number, *sequence))
     }
 
     /// The number of distinct acknowledged messages.
@@ -261,16 +362,27 @@ impl History {
     /// Records a delete request, which may take effect from now on.
     pub fn ask_delete(&mut self, sequence: Sequence) {
         self.deletes.entry(sequence).or_insert(false);
+        if let Some(stretch) = &mut self.stretch {
+            stretch.ask_delete(sequence);
+        }
     }
 
     /// Records the acknowledgement of a delete.
     pub fn deleted(&mut self, sequence: Sequence) {
         self.deletes.insert(sequence, true);
+        if let Some(stretch) = &mut self.stretch {
+            stretch.deleted(sequence);
+        }
     }
 
     /// Records a purge request, and returns its number.
     pub fn ask_purge(&mut self, filter: Bytes, before: Sequence, keep: u64) -> usize {
-        self.purges.push(Purge { filter, before, keep, done: false });
+        let purge = Purge { filter, before, keep, done: false };
+        if let Some(stretch) = &mut self.stretch {
+            let covers = |at, number: usize| purge.covers(at, &self.publications[number].subject);
+            stretch.ask_purge(self.purges.len(), covers);
+        }
+        self.purges.push(purge);
         self.purges.len() - 1
     }
 
@@ -283,6 +395,9 @@ impl History {
         if let Some(purge) = self.purges.get_mut(number) {
             purge.done = true;
         }
+        if let Some(stretch) = &mut self.stretch {
+            stretch.purged(number);
+        }
     }
 
     /// Whether the stream writes subject delete markers.
@@ -294,7 +409,8 @@ impl History {
     /// Whether a message may be missing, because its stream has removed it or a client asked to
     /// remove it.
     pub fn may_be_gone(&self, sequence: Sequence, subject: &Bytes) -> bool {
-        if self.is_lossy {
+        let is_owed = |stretch: &Stretch| stretch.messages.contains_key(&sequence);
+        if self.is_lossy && !self.stretch.as_ref().is_some_and(is_owed) {
             return true;
         }
         if let Some(reference) = &self.reference {
@@ -321,9 +437,11 @@ impl History {
 
     /// Whether a message must be missing, because its removal was acknowledged.
     pub fn must_be_gone(&self, sequence: Sequence, subject: &Bytes) -> bool {
-        !self.is_lossy
-            && (self.deletes.get(&sequence) == Some(&true)
-                || self.purges.iter().any(|purge| purge.done && purge.covers(sequence, subject)))
+        if self.is_lossy {
+            return self.stretch.as_ref().is_some_and(|stretch| stretch.has_removed(sequence));
+        }
+        self.deletes.get(&sequence) == Some(&true)
+            || self.purges.iter().any(|purge| purge.done && purge.covers(sequence, subject))
     }
 }
 
@@ -369,7 +487,7 @@ mod tests {
     #[test]
     fn only_a_revived_message_may_share_a_sequence_and_only_one() {
         let mut history = history();
-        history.note_loss();
+        history.note_loss(false);
         history.revive(&"b".into());
         for (number, sequence, is_allowed) in
             [(0, 1, true), (2, 1, false), (2, 2, true), (1, 1, true), (1, 2, false)]
@@ -377,6 +495,28 @@ mod tests {
             let result = history.acknowledge(number, Sequence::new(sequence));
             assert_eq!(result.is_ok(), is_allowed, "{number} as {sequence}");
         }
+    }
+
+    #[test]
+    fn a_recovered_stream_owes_what_its_leader_had_and_what_it_acknowledges_since() {
+        let (mut history, subject, at) = (history(), Bytes::from_static(b"s"), Sequence::new);
+        history.acknowledge(0, at(1)).unwrap();
+        history.acknowledge(1, at(2)).unwrap();
+        history.note_loss(true);
+        assert!(history.may_be_gone(at(1), &subject));
+        history.resume([("a".into(), Some(at(1)))].into_iter());
+        let new =
+            history.publish(Publication { id: "d".into(), ..history.publications[0].clone() });
+        assert_eq!(history.acknowledge(2, at(1)), Ok(true), "it may be of the lost history");
+        assert!(history.acknowledge(new, at(1)).is_err());
+        assert_eq!(history.acknowledge(new, at(2)), Ok(true));
+        assert_eq!(Vec::from_iter(history.kept()), [(0, at(1)), (new, at(2))]);
+        history.ask_delete(at(2));
+        history.deleted(at(2));
+        assert!(history.must_be_gone(at(2), &subject));
+        let mut coverage = Coverage::default();
+        history.count_checked(&[], &mut coverage);
+        assert_eq!((coverage.get(CHECKED), coverage.get(UNCHECKED_IN_GROUP)), (2, 2));
     }
 
     #[test]

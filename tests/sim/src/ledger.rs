@@ -226,11 +226,6 @@ impl Ledger {
     /// the process's term or an earlier one.
     pub fn applied(&mut self, group: GroupId, through: Index, term: Term, log: &Log) {
         let Some(ledger) = self.groups.get_mut(&group) else { return };
-        if through.get() >> INCARNATION_SHIFT > ledger.committed_through.get() >> INCARNATION_SHIFT
-        {
-            // A rescue has ended this history.
-            return;
-        }
         if through > ledger.committed_through {
             match ledger.by_term.last_mut() {
                 Some((last, index)) if term <= *last => *index = through,
@@ -251,6 +246,11 @@ impl GroupLedger {
             record.on &= !(1 << machine.0);
         }
         self.last[machine.0] = last;
+    }
+
+    /// Whether an index is of a later incarnation than the committed records.
+    pub(crate) const fn is_superseded_at(&self, index: Index) -> bool {
+        index.get() >> INCARNATION_SHIFT > self.committed_through.get() >> INCARNATION_SHIFT
     }
 
     /// The last record that is durable on a machine, in its log or its snapshot.

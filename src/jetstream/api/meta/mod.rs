@@ -1,13 +1,14 @@
 //! The meta leader's side of the API, which the coordinator runs.
 //!
 //! `proposals` makes changes, also those to the plain groups of `machines`, and `responses` reports
-//! their results. `queries` answers the other requests with `info_fanout`, `restore` assigns the streams
-//! of backups, and `servers` publishes the advisories about servers.
+//! their results. `queries` answers the other requests with `info_fanout`, `refusals` confirms a "not found",
+//! `restore` assigns the streams of backups, and `servers` publishes the advisories about servers.
 
 pub mod info_fanout;
 mod machines;
 mod proposals;
 pub(super) mod queries;
+mod refusals;
 mod responses;
 pub(crate) mod restore;
 mod servers;
@@ -18,6 +19,7 @@ use bytes::Bytes;
 
 use self::proposals::{ApiChange, Proposals};
 use self::queries::Queries;
+use self::refusals::{Refusal, Refusals};
 use self::servers::Servers;
 use crate::command::Answer;
 use crate::event::{Request, Routed};
@@ -34,6 +36,7 @@ use crate::wire::{ApiError, ClientInfo};
 pub(crate) struct MetaApi {
     proposals: Proposals,
     queries: Queries,
+    refusals: Refusals,
     servers: Servers,
 }
 
@@ -61,8 +64,9 @@ impl MetaApi {
                 change.check(&host.groups).and_then(|()| self.proposals.begin(host, change))
             }
         });
-        begun
-            .unwrap_or_else(|error| host.groups.out.answer(id, Answer::Json(refusal(kind, error))));
+        if let Err(error) = begun {
+            self.refusals.refuse(host, Refusal { id, kind, error });
+        }
     }
 
     pub(crate) fn found(&mut self, host: &mut MetaHost, findings: Findings) {
@@ -78,6 +82,8 @@ impl MetaApi {
     /// Responds to the requests that the meta group has committed, and begins those that it has routed here.
     pub(crate) fn follow(&mut self, host: &mut MetaHost) {
         self.servers.review(host);
+        self.refusals.send_confirmed(host);
+        self.proposals.refusals.send_confirmed(host);
         for (waiting, stream) in
             host.meta_mut().map(|it| take(&mut it.finished)).unwrap_or_default()
         {

@@ -12,12 +12,12 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::Deserialize;
 
+use super::refusals::{Refusal, Refusals};
 use crate::cluster::assignments::StreamKey;
 use crate::cluster::consumer_group::replicas;
 use crate::cluster::info_request::Topic;
 use crate::cluster::levels::{consumer_level, stream_level};
 use crate::cluster::meta::Meta;
-use crate::command::Answer;
 use crate::config::GroupKind;
 use crate::context::Context;
 use crate::exchange::{ChangeInquiry, Findings, ToShard};
@@ -26,7 +26,6 @@ use crate::groups::group::{Group, StateMachine};
 use crate::groups::meta::check_readable;
 use crate::groups::meta_host::MetaHost;
 use crate::ids::{ByteCount, PeerId, RequestId};
-use crate::internal::api_json::refusal;
 use crate::jetstream::api::request::ApiRequest;
 use crate::jetstream::api::rules::requests::{Asked, DeliveryFacts};
 use crate::jetstream::link::bad_request;
@@ -59,6 +58,7 @@ pub(super) struct Proposals {
     queue: VecDeque<ApiChange>,
     /// Those that wait for their group's info, by inbox.
     lookups: SortedMap<Subject, Lookup>,
+    pub(super) refusals: Refusals,
 }
 
 #[derive(Debug)]
@@ -142,13 +142,13 @@ impl ApiChange {
     }
 
     /// Proposes or refuses the change.
-    fn propose(self, host: &mut MetaHost, findings: &Findings) {
+    fn propose(self, host: &mut MetaHost, findings: &Findings, refusals: &mut Refusals) {
         let (id, kind) = (self.id, self.request.response_type());
-        host.with(|group, cx| {
-            if let Err(error) = decide(group, cx, self, findings) {
-                cx.out.answer(id, Answer::Json(refusal(kind, error)));
-            }
-        });
+        let mut decided = Ok(());
+        host.with(|group, context| decided = decide(group, context, self, findings));
+        if let Err(error) = decided {
+            refusals.refuse(host, Refusal { id, kind, error });
+        }
     }
 }
 
@@ -170,7 +170,7 @@ impl Proposals {
                 self.queue.push_front(change);
                 return host.tell(ToShard::Inquire(inquiry.into()));
             }
-            change.propose(host, &Findings::default());
+            change.propose(host, &Findings::default(), &mut self.refusals);
         }
     }
 
@@ -185,7 +185,7 @@ impl Proposals {
             self.lookups
                 .insert(inbox, Lookup { change, findings, until: groups.now + LOOKUP_TIME });
         } else {
-            change.propose(host, &findings);
+            change.propose(host, &findings, &mut self.refusals);
         }
         self.advance(host);
     }
@@ -201,6 +201,7 @@ impl Proposals {
         change.propose(
             host,
             &Findings { leader: leader.map(|it| PeerId::from_name(&it)), ..findings },
+            &mut self.refusals,
         );
         true
     }

@@ -177,6 +177,9 @@ impl Cluster {
         for (group, _) in self.assigned.volatile.extract_if(.., is_lost).collect::<Vec<_>>() {
             let (name, kind) = (self.numbers.name(group), self.groups[group.0 as usize].clone());
             self.disks[machine.0].erase(group);
+            if self.hand_volatile_on(machine, group) {
+                continue;
+            }
             if let GroupKind::Stream(config) = &kind
                 && self.assigned.gone.insert(group)
             {
@@ -186,6 +189,17 @@ impl Cluster {
                 self.coverage.count("memory streams restarted");
             }
         }
+    }
+
+    /// Leaves a volatile group to another process that has it open, as during a move. Returns whether
+    /// there is one.
+    fn hand_volatile_on(&mut self, from: Machine, group: GroupId) -> bool {
+        let has_it = |at: &Machine| {
+            *at != from && self.is_up(*at) && self.processes[at.0].roles.contains_key(&group)
+        };
+        let Some(other) = self.machines().into_iter().find(has_it) else { return false };
+        self.assigned.volatile.insert(group, (other, self.incarnations[other.0]));
+        true
     }
 
     fn begin_asset(&mut self, asset: Asset) {
@@ -268,6 +282,10 @@ impl Cluster {
 
     pub(super) fn close_group(&mut self, machine: Machine, group: GroupId) {
         self.assigned.opening.retain(|opening| *opening != group);
+        if self.assigned.volatile.get(&group).is_some_and(|(holder, _)| *holder == machine) {
+            self.hand_volatile_on(machine, group);
+        }
+        self.losses[group.0 as usize].closed.insert(machine, self.now);
         let process = &mut self.processes[machine.0];
         process.roles.remove(&group);
         process.members.remove(&group);

@@ -9,6 +9,7 @@ use jetwake::wire::DiscardPolicy;
 use super::{Cluster, Requester};
 use crate::bounds::{self, LONGEST};
 use crate::checkers::{as_the_log_says, refused_for_cause};
+use crate::coverage::waived;
 use crate::ledger;
 use crate::network::Machine;
 use crate::numbers::Member;
@@ -51,6 +52,7 @@ impl Cluster {
             let applied = node.applied(group).unwrap_or_default();
             if applied.get() >> INCARNATION_SHIFT > reference.applied().get() >> INCARNATION_SHIFT {
                 // A rescue in memory is complete before its report is performed, which ends this history.
+                self.coverage.count(waived::UNREPORTED_RESCUE);
                 continue;
             }
             while reference.applied() < applied {

@@ -215,7 +215,8 @@ impl Cluster {
         }
         match self.learn(group, task, told) {
             Ok(what) => self.coverage.count(what),
-            Err(_) if self.harm(group) == Harm::Forgotten => {}
+            // Any replica answers a read, also one of another history.
+            Err(_) if self.harm(group) == Harm::Forgotten && matches!(task, Task::Read(_)) => {}
             Err(_) if self.is_lossy(group) && matches!(task, Task::Step(_)) => {}
             Err(what) => self.violate("responses are consistent", what),
         }

@@ -86,7 +86,7 @@ impl Cluster {
             let held = machine(at).entries();
             self.check_served(at, group, &Contents::new())?;
             for publication in self.histories[group.0 as usize].committed() {
-                if !held.contains_key(&publication.id[..]) && !self.is_lossy(group) {
+                if !held.contains_key(&publication.id[..]) {
                     let id = publication.id.escape_ascii();
                     let what = format!("{at} is missing {id} of {group}, which was acknowledged");
                     return Err(("acknowledged entries are kept", what));
@@ -134,8 +134,9 @@ impl Cluster {
         self.coverage.add(waived::REPEATED_COPIES, may_be_lossy.into());
         for replica in &replicas {
             let history = &self.histories[group.0 as usize];
+            let knows_sequences = self.harm(group) < Harm::Forgotten || !self.is_exempt(group);
             // JetStream clients keep their own history.
-            if self.jetstream.is_none() && self.harm(group) < Harm::Forgotten {
+            if self.jetstream.is_none() && knows_sequences {
                 acked_kept::check(replica.machine, &replica.contents, history)
                     .map_err(|what| (KEPT, what))?;
             }

@@ -331,6 +331,9 @@ impl Cluster {
         if let Some(log) =
             self.disks[machine.0].log(group).filter(|_| self.is_followed(machine, group))
         {
+            if self.ledger.group(group).is_some_and(|known| known.is_superseded_at(through)) {
+                return self.coverage.count(crate::coverage::waived::UNREPORTED_RESCUE);
+            }
             self.ledger.applied(group, through, term, log);
         }
     }

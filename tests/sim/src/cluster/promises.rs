@@ -429,7 +429,8 @@ impl Cluster {
                 probe_at = self.now + patience / PROBES;
             }
             if what != previous {
-                (previous, until) = (what, at_most.min(self.now + patience));
+                // A fault lasts until the messages that it has delayed have arrived.
+                (previous, until) = (what, at_most.min(self.now.max(self.last_replay) + patience));
             } else if self.now >= until {
                 self.violate(rule, format!("{what}\n{}", self.describe_stand()));
             }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use jetwake::command::{Outcome, RequestError, Role, Success};
 use jetwake::config::GroupKind;
 use jetwake::event::{Event, Query, Request};
-use jetwake::ids::{ByteCount, GroupId, RequestId, Sequence};
+use jetwake::ids::{ByteCount, GroupId, RequestId, Sequence, Term};
 use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::time::{Duration, Time};
 
@@ -49,6 +49,16 @@ struct Read {
     floor: Floor,
     /// Whether the floor's message had been removed by then.
     removed: bool,
+    /// The history in which it began; see [`Cluster::followed_since`].
+    history: Option<Term>,
+}
+
+impl Reader {
+    /// Forgets what a group has shown before it recovered from a loss.
+    pub(super) fn forget(&mut self, group: GroupId) {
+        self.floors.remove(&group);
+        self.changes.retain(|(of, _)| *of != group);
+    }
 }
 
 impl Cluster {
@@ -138,7 +148,10 @@ impl Cluster {
         self.log_at(Detail::Messages, Some(machine), Some(group), |_| {
             Kind::Asked(format!("for the linearizable read {id}"))
         });
-        self.reader.pending.insert(id, Read { machine, incarnation, group, floor, removed });
+        let history = self.followed_since(group);
+        self.reader
+            .pending
+            .insert(id, Read { machine, incarnation, group, floor, removed, history });
         self.deliver(machine, Event::Submit { id, group, request: Request::Linearizable(query) });
     }
 
@@ -150,7 +163,13 @@ impl Cluster {
             }
             return;
         };
-        let floor = self.reader.floors.entry(read.group).or_default();
+        // A read of another history shows nothing about this one.
+        let (is_followed, mut unused) = (self.is_of_followed_history(&read), Floor::default());
+        let floor = if is_followed {
+            self.reader.floors.entry(read.group).or_default()
+        } else {
+            &mut unused
+        };
         match outcome {
             Ok(Success::Readable { index }) => {
                 let state = self.processes[machine.0].machines.get(&read.group);
@@ -178,10 +197,14 @@ impl Cluster {
         }
     }
 
+    fn is_of_followed_history(&self, read: &Read) -> bool {
+        read.history.is_some() && read.history == self.followed_since(read.group)
+    }
+
     fn judge(&mut self, read: &Read, checked: Result<(), String>) {
         self.coverage.count("linearizable reads");
         if let Err(what) = checked
-            && !self.is_lossy(read.group)
+            && self.is_of_followed_history(read)
         {
             self.violate(
                 RULE,

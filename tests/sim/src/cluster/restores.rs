@@ -27,6 +27,8 @@ use crate::network::Machine;
 const STRIKES: PerMillion = 350_000;
 /// The share of the restores that the operator declares.
 const DECLARED: PerMillion = 400_000;
+/// The name under which a replica stores a declaration.
+const DECLARATION: &str = "restore";
 
 #[derive(Debug, Default)]
 pub(super) struct Restores {
@@ -41,7 +43,7 @@ pub(super) struct Restores {
     has_partners: bool,
     /// The groups that may have two histories.
     forked: SortedSet<GroupId>,
-    /// The groups with a declared restore that have not been rescued since.
+    /// The groups for which a restore was ever declared.
     declared: SortedSet<GroupId>,
 }
 
@@ -169,9 +171,13 @@ impl Cluster {
         self.fork(mirror);
     }
 
-    /// Whether a declared restore allows a group's rescue.
+    /// Whether a declared restore allows a group's rescue. That ends when no replica has its mark.
     pub(super) fn has_declaration(&self, group: GroupId) -> bool {
-        self.restores.declared.contains(&group)
+        let is_marked = |at: Machine| {
+            let mut found = self.impairment(at, group).into_iter().flat_map(|marks| &marks.found);
+            found.any(|damage| damage.file == DECLARATION)
+        };
+        self.restores.declared.contains(&group) && self.machines().into_iter().any(is_marked)
     }
 
     /// Whether the harness has done anything that can give a group two histories.
@@ -304,6 +310,18 @@ impl Cluster {
 
     pub(super) fn is_marked_forked(&self, machine: Machine, group: GroupId) -> bool {
         self.impairment(machine, group).is_some_and(Impairment::is_of_fork)
+    }
+
+    /// Whether all open replicas of a group with two histories have met, and one history has won.
+    pub(super) fn has_one_history(&self, group: GroupId) -> bool {
+        if !self.restores.forked.contains(&group) {
+            return true;
+        }
+        let mut open = self.machines();
+        open.retain(|at| self.status(*at, group).is_some() && self.disks[at.0].has_records(group));
+        let incarnations: SortedSet<_> =
+            open.iter().map(|at| self.incarnation(*at, group)).collect();
+        incarnations.len() <= 1 && !open.iter().any(|at| self.is_marked_forked(*at, group))
     }
 
     /// Whether a group's rules must not resume yet.

@@ -45,6 +45,7 @@ impl Cluster {
         if !self.is_exempt(group) {
             self.coverage.count(waived::SUSPENDED);
             self.suspend_promises(group);
+            self.histories[group.0 as usize].suspend();
             self.resumed.remove(&group);
         }
     }
@@ -103,7 +104,9 @@ impl Cluster {
         let GroupKind::Stream(config) = &self.groups[group.0 as usize] else { return None };
         let disk = &self.disks[machine.0];
         let store = disk.store(group)?;
-        let found = &self.losses[group.0 as usize].found_unreadable;
+        let process = (machine, self.incarnations[machine.0]);
+        let found = self.losses[group.0 as usize].found_unreadable.get(&process);
+        let found = found.map_or(&[][..], Vec::as_slice);
         let mut unreadable = store.messages().keys().filter(|at| store.is_lost(**at));
         if !unreadable.all(|at| found.iter().any(|range| range.contains(at))) {
             return None;
@@ -127,12 +130,42 @@ impl Cluster {
         for machine in self.machines() {
             self.introduce(machine, group);
         }
+        self.resume_clients(leader, group);
         self.resume_promises(leader, node, group);
         self.coverage.count("groups checked again after a loss");
         self.log(leader, group, |_| {
             Kind::Reported(format!("every rule applies again after record {applied}"))
         });
         Some(())
+    }
+
+    /// The term with which the followed history began: zero without a loss, `None` while exempt.
+    pub(super) fn followed_since(&self, group: GroupId) -> Option<Term> {
+        if !self.is_lossy(group) {
+            return Some(Term::ZERO);
+        }
+        self.resumed.get(&group).map(|resumed| resumed.term)
+    }
+
+    /// Continues the checks of the responses to clients from what a leader has.
+    fn resume_clients(&mut self, leader: Machine, group: GroupId) {
+        let destroyed = &self.losses[group.0 as usize].destroyed;
+        let mut held = Vec::new();
+        if let Some(store) = self.disks[leader.0].store(group) {
+            for (sequence, bytes) in store.messages() {
+                // The stream could not know the id of a message that a former member has brought back.
+                let counts = !store.is_lost(*sequence) && !destroyed.contains(sequence);
+                let id = records::stream_message(bytes).and_then(|message| message.message_id());
+                held.extend(id.filter(|_| counts).map(|id| (id, Some(*sequence))));
+            }
+        }
+        if let Some(machine) = self.processes[leader.0].machines.get(&group) {
+            held.extend(
+                machine.entries().keys().map(|id| (bytes::Bytes::copy_from_slice(id), None)),
+            );
+        }
+        self.histories[group.0 as usize].resume(held.into_iter());
+        self.reader.forget(group);
     }
 
     /// Tells new checkers a replica's vote and role. They cannot judge an election before their time.

@@ -85,6 +85,9 @@ impl Cluster {
             patience,
             Self::have_rejoined,
         );
+        self.wait_for("every group has one history", patience, |cluster| {
+            cluster.groups().all(|group| cluster.has_one_history(group) && cluster.agrees(group))
+        });
         self.wait_for("corrupt messages are repaired", patience, |cluster| {
             cluster.groups().all(|group| cluster.is_repaired(group))
         });
@@ -113,6 +116,7 @@ impl Cluster {
                     // A survivor repairs its store as soon as it has added another member.
                     let leader = cluster.leader(group).filter(|_| cluster.is_lossy(group));
                     leader.and_then(|at| cluster.status(at, group)?.joining).is_none()
+                        && cluster.has_one_history(group)
                         && cluster.is_healthy(group)
                         && cluster.is_repaired(group)
                         && cluster.all_is_committed(group)

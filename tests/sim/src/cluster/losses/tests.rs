@@ -5,8 +5,10 @@ use jetwake::event::Request;
 use jetwake::ids::ByteCount;
 use jetwake::time::Duration;
 
+use super::rescues::CONSENT;
 use super::*;
 use crate::cluster::driver::Driver;
+use crate::coverage::waived;
 use crate::disk::Rot;
 use crate::{Change, ClientPlan, Dice, Setup};
 

@@ -226,10 +226,8 @@ impl Cluster {
 
     /// Counts the acknowledged messages by whether every rule applied to them.
     pub(crate) fn count_checked(&mut self) {
-        // The histories of these clients do not resume, so no message of a group with a loss counts.
-        for (group, history) in (0..).map(GroupId).zip(&self.histories) {
-            let state = if self.is_lossy(group) { UNCHECKED_IN_GROUP } else { CHECKED };
-            self.coverage.add(state, history.acknowledged_count() as u64);
+        for (history, losses) in self.histories.iter().zip(&self.losses) {
+            history.count_checked(&losses.destroyed, &mut self.coverage);
         }
         let Some(mut jetstream) = self.jetstream.take() else { return };
         let JetStream { promises, clients, .. } = &mut *jetstream;
