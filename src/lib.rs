@@ -203,6 +203,7 @@ mod pool;
 pub mod raft;
 mod recovery;
 mod relay;
+mod replica;
 mod shard;
 pub mod status;
 #[doc(hidden)]

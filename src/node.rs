@@ -171,7 +171,8 @@ impl Node {
             *command
         {
             queue.pop_front();
-            let leader = self.group_at(group).and_then(|group| group.raft.other_leader().ok());
+            let leader =
+                self.group_at(group).and_then(|group| group.member.raft.other_leader().ok());
             return Some(Command::Outcome {
                 id,
                 group,

@@ -271,7 +271,7 @@ pub(crate) fn status(
         groups: slots.len(),
         reviewed: recovery::rollback::reviewed_through(groups),
         has_streams: assigned.has_streams(),
-        is_cut_off: is_isolated && slots.iter().any(|group| !group.raft.others().is_empty()),
+        is_cut_off: is_isolated && slots.iter().any(|group| !group.member.raft.others().is_empty()),
         disconnected: disconnected.fold(0, |bits, link| bits | 1 << (link.number % 64)),
     }
 }

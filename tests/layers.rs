@@ -51,6 +51,7 @@ const LAYERS: &[&str] = &[
     // Consensus, and the state machines.
     "recovery",
     "raft",
+    "replica",
     "consumer",
     "stream",
     "catchup",
@@ -89,7 +90,7 @@ const MAX_METHODS: [(&str, usize); 9] = [
     ("Node", 50),
     ("Coordinator", 16),
     ("Shard", 13),
-    ("Raft", 278),
+    ("Raft", 280),
     ("Stream", 163),
     ("Group", 106),
     ("Groups", 83),

@@ -51,7 +51,8 @@ impl Barriers {
     pub(super) fn receive(&mut self, host: &mut MetaHost, sender: PeerId, exchange: MetaRead) {
         match exchange {
             MetaRead::Request { nonce } => host.with(|group, context| {
-                self.serving.extend(group.raft.begin_read(context).map(|it| (sender, (nonce, it))));
+                self.serving
+                    .extend(group.member.raft.begin_read(context).map(|it| (sender, (nonce, it))));
             }),
             MetaRead::Response { nonce, applied } => {
                 if let Some(request) = self.request.as_mut().filter(|it| it.nonce == nonce) {
@@ -72,7 +73,7 @@ impl Barriers {
     /// applied changes are on their way to the shard.
     pub(super) fn advance(&mut self, host: &mut MetaHost) {
         for (peer, (nonce, read)) in core::mem::take(&mut self.serving) {
-            match host.group().map(|it| (it.raft.is_readable(read), it.applied().get())) {
+            match host.group().map(|it| (it.member.raft.is_readable(read), it.applied().get())) {
                 Some((Ok(true), applied)) => {
                     self.send(host, peer, MetaRead::Response { nonce, applied })
                 }
@@ -83,7 +84,11 @@ impl Barriers {
         let Some(group) = host.group().filter(|_| !self.waiting.is_empty()) else { return };
         let (settled, now) = (group.meta().map(Meta::settled), host.groups.now);
         // A new leader takes requests only once it has applied the earlier terms.
-        let leader = group.raft.leader().filter(|it| *it != host.groups.me || group.raft.leads());
+        let leader = group
+            .member
+            .raft
+            .leader()
+            .filter(|it| *it != host.groups.me || group.member.raft.leads());
         if let Some(passed) = self.request.take_if(|it| it.index.is_some() && it.index <= settled) {
             host.mail.extend(self.waiting.drain(..passed.covers).map(ToShard::Passed));
         }

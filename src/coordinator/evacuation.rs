@@ -55,12 +55,12 @@ impl Evacuation {
         let (StateMachine::Meta(meta), Some(term)) = (&mut group.machine, group.leading) else {
             return;
         };
-        let current = group.raft.members();
-        let Status { members, learners, change, .. } = group.raft.status();
+        let current = group.member.raft.members();
+        let Status { members, learners, change, .. } = group.member.raft.status();
         let scan = Scan { term, members, learners };
         let retry = self.retry_at.take_if(|due| *due <= context.now).is_some();
         if retry || self.scanned.as_ref() != Some(&scan) {
-            if context.now < group.rejoins_until || change.is_some() {
+            if context.now < group.member.rejoins_until || change.is_some() {
                 meta.set_stranded(&[], current);
                 return self.scanned = None;
             }

@@ -13,6 +13,7 @@ use crate::groups::group::Group;
 use crate::groups::meta_host::{MetaHost, is_outside};
 use crate::raft::Health;
 use crate::recovery::Incarnation;
+use crate::replica::Member;
 use crate::sorted::SortedSet;
 use crate::wire::RetentionPolicy;
 use crate::wire::control::Channel;
@@ -72,7 +73,7 @@ impl Feed {
 
     /// Updates the facts that follow from the meta group, and returns its status.
     fn review(&mut self, groups: &mut Groups) -> Option<MetaStatus> {
-        let group @ Group { raft, .. } = groups.slots.get(groups.meta?)?;
+        let group @ Group { member: Member { raft, .. }, .. } = groups.slots.get(groups.meta?)?;
         let (meta, facts, applied) = (group.meta()?, &mut groups.pace.cluster, group.applied());
         // The disk must hold the assignments. After a rescue, only the renumbered log shows which of
         // them may be outdated.
@@ -83,7 +84,7 @@ impl Feed {
         facts.knows_assignments = knows;
         facts.is_meta_forked = raft.recovery().is_forked();
         facts.was_declared |= raft.recovery().is_declared();
-        if raft.policy.takes_census {
+        if group.member.takes_census() {
             facts.first_update = Incarnation::of_index(applied).first_index().get();
             facts.meta_members = raft.membership().at(applied).iter().filter(|_| knows).collect();
         }

@@ -575,7 +575,7 @@ impl Generations {
 
     /// Stores the time of a fork at once, because the meta group's replica may be set aside.
     fn note_meta_fork(&mut self, host: &mut MetaHost) {
-        let is_forked = host.group().is_some_and(|it| it.raft.recovery().is_forked());
+        let is_forked = host.group().is_some_and(|it| it.member.raft.recovery().is_forked());
         if is_forked && !self.is_meta_forked {
             let groups = &mut host.groups;
             groups.pace.cluster.meta_forked_at = Some(groups.pace.wall.at(groups.now));

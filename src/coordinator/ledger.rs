@@ -268,7 +268,8 @@ impl Ledger {
         let Some(age) = now.since(Time::ZERO).checked_sub(limit) else { return health };
         // A paused state machine has announced that it will be late.
         let excused = |awaited: &Awaited| {
-            group.raft.applies().paused() && matches!(awaited.command, AwaitedCommand::Apply(_))
+            group.member.raft.applies().paused()
+                && matches!(awaited.command, AwaitedCommand::Apply(_))
         };
         let max = MAX_HEALTH_VISITS / groups.slots.len().max(1);
         let overdue = self.of(group.id, started, (Time::ZERO + age, max.max(1)));

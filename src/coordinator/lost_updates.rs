@@ -24,7 +24,7 @@ pub(super) fn adopt(group: &mut Group, context: &mut Context<'_>) {
             request: RequestId::ZERO,
             client: &report.client,
             subject: "",
-            members: &group.raft.members().iter().collect::<Vec<_>>(),
+            members: &group.member.raft.members().iter().collect::<Vec<_>>(),
             servers: &group.servers(context.now, context.timers),
             leader: None,
             now: GoTime::from_time(context.wall_time()),

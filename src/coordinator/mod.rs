@@ -357,8 +357,10 @@ impl Coordinator {
     /// Does the work that must wait until the shard has closed and erased the groups of deleted streams.
     fn settle(&mut self) {
         // The log may hold the last reference to the groups that a received snapshot does not name.
-        if self.follow_meta() && self.host.group().is_some_and(|it| it.raft.received().is_some()) {
-            self.host.with(|group, context| group.raft.let_log_go(context));
+        if self.follow_meta()
+            && self.host.group().is_some_and(|it| it.member.raft.received().is_some())
+        {
+            self.host.with(|group, context| group.member.raft.let_log_go(context));
         }
         if self.follow_meta() {
             self.report.review(&mut self.host, self.shard);
@@ -401,7 +403,7 @@ impl Coordinator {
         }
         host.groups.journal.clear();
         host.is_view_stale = true;
-        host.group().into_iter().for_each(|meta| self.watch.pairs.watch(meta.raft.others()));
+        host.group().into_iter().for_each(|meta| self.watch.pairs.watch(meta.member.raft.others()));
         self.api.follow(host);
         while self.feed.send_changes(&mut self.host, &mut self.watch) {
             self.host.meta_mut().into_iter().for_each(|meta| meta.awaits_shard = true);

@@ -42,7 +42,9 @@ impl ServerReport {
     pub(super) fn review(&mut self, host: &mut MetaHost, shard: ShardStatus) {
         let Groups { now, pace, .. } = &host.groups;
         let is_idle = pace.options.server.is_some() && !self.is_measuring;
-        let Some(meta) = host.group().filter(|it| is_idle && !it.raft.is_opening()) else { return };
+        let Some(meta) = host.group().filter(|it| is_idle && !it.member.raft.is_opening()) else {
+            return;
+        };
         let pause = PAUSE_PER_GROUP * u32::try_from(shard.groups).unwrap_or(u32::MAX);
         let may_measure = self.sent.is_none() || now.since(self.measured) >= pause;
         let is_due = self.is_due(&host.groups);
@@ -65,15 +67,16 @@ impl ServerReport {
 
     pub(super) fn send(&mut self, host: &mut MetaHost, used: Resources) {
         self.is_measuring = false;
-        let audience = host
-            .group()
-            .map(|it| (it.raft.term(), it.raft.membership().at(it.applied()).iter().collect()));
+        let audience = host.group().map(|it| {
+            (it.member.raft.term(), it.member.raft.membership().at(it.applied()).iter().collect())
+        });
         // Many records, such as those of a watcher, change nothing in the report.
         if used == self.used && audience == self.audience && !self.is_due(&host.groups) {
             return;
         }
         (self.used, self.audience) = (used, audience);
-        let (others, groups) = (host.group().map(|it| it.raft.others().clone()), &mut host.groups);
+        let (others, groups) =
+            (host.group().map(|it| it.member.raft.others().clone()), &mut host.groups);
         let Some(own) = &groups.pace.options.server else { return };
         let marks = [
             (own.memory.get() == 0).then_some(NO_MEMORY),
@@ -108,7 +111,7 @@ impl ServerReport {
 /// Passes a server's report to the meta group, if the server is a member of it.
 pub(super) fn receive(host: &mut MetaHost, peer: PeerId, mut server: Server) {
     if let Some(meta) = host.group().filter(|meta| meta.has(peer)) {
-        let members: Vec<_> = meta.raft.members().iter().collect();
+        let members: Vec<_> = meta.member.raft.members().iter().collect();
         host.groups.pace.outdated.note(peer, &mut server, &members);
         host.groups.peers.insert(peer, server.name.clone());
         host.with_meta(|meta| meta.told(peer, server));

@@ -12,11 +12,10 @@ use crate::event::Request;
 use crate::exchange::{Choice, Listing, ToShard};
 use crate::groups::Groups;
 use crate::groups::meta_host::MetaHost;
-use crate::groups::recovery::{
-    self, MAX_LISTED, MAX_OPEN, Tickets, assigned_name, send, server_name,
-};
+use crate::groups::recovery::{self, MAX_LISTED, MAX_OPEN, Tickets, assigned_name, server_name};
 use crate::ids::{Index, PeerId, RequestId};
 use crate::internal::api_json::read_required;
+use crate::replica::send;
 use crate::sorted::{SortedMap, SortedSet, sort_by};
 use crate::time::Time;
 use crate::wire::control::RecoveryMessage;
@@ -70,7 +69,7 @@ impl Parameters {
             Request::Api { payload, .. } => read_required(&payload, &groups.config.limits)?,
             _ => return Err(ApiError::BAD_REQUEST),
         };
-        let quorum = host.group().map_or(1, |meta| meta.raft.members().quorum());
+        let quorum = host.group().map_or(1, |meta| meta.member.raft.members().quorum());
         let why = if !read.dry_run && !(1..=quorum as i64).contains(&read.quorum_needed) {
             "raft: rescue quorum must be between 1 and current quorum"
         } else if read.group.as_ref().is_some_and(|name| name.len() > MAX_NAME) {
@@ -222,10 +221,12 @@ impl Surveys {
             }
             Step::Confirm { ticket } => confirm(host, ticket, Choice::Listed),
             Step::Keep { ticket } => confirm(host, ticket, Choice::ThisServer),
-            ref step => match host.group().map(|meta| meta.raft.name().as_str()) == step.group() {
-                true => recovery::receive(&mut host.groups, from, message),
-                false => host.tell(ToShard::Recovery(from, message.into())),
-            },
+            ref step => {
+                match host.group().map(|meta| meta.member.raft.name().as_str()) == step.group() {
+                    true => recovery::receive(&mut host.groups, from, message),
+                    false => host.tell(ToShard::Recovery(from, message.into())),
+                }
+            }
         }
     }
 
@@ -265,7 +266,7 @@ impl Survey {
 /// The reason why a list cannot be confirmed, if there is one.
 fn objection(host: &MetaHost, Survey { list, keep, .. }: &Survey) -> Option<String> {
     if list.groups.is_empty() {
-        return Some(match host.group().and_then(|meta| meta.raft.leader()) {
+        return Some(match host.group().and_then(|meta| meta.member.raft.leader()) {
             Some(_) => "raft: leader is known, and no group is stuck".into(),
             None => "no group is stuck".into(),
         });

@@ -20,6 +20,7 @@ use crate::groups::meta_host::MetaHost;
 use crate::ids::{Index, PeerId};
 use crate::internal::pairs::{Outcome, Pairs};
 use crate::random::Random;
+use crate::replica::Member;
 use crate::sorted::{SortedMap, SortedSet};
 use crate::time::{Duration, Time};
 use crate::wire::StreamAssignment;
@@ -56,7 +57,7 @@ pub(super) struct Watch {
 fn has_lease(host: &MetaHost) -> bool {
     host.groups.pace.fitness.is_watched
         && host.groups.pace.outdated.peers().next().is_none()
-        && host.group().is_some_and(|meta| meta.raft.is_self_managed())
+        && host.group().is_some_and(|meta| meta.member.raft.is_self_managed())
 }
 
 impl Watch {
@@ -234,14 +235,18 @@ impl Watch {
             if shard.has_streams {
                 host.follow_from_outside();
             }
-            let has_others = host.group().is_some_and(|meta| !meta.raft.others().is_empty());
+            let has_others = host.group().is_some_and(|meta| !meta.member.raft.others().is_empty());
             host.groups.pace.fitness.is_isolated &= has_others || shard.is_cut_off;
             ledger.disk.tick(now, elapsed, ledger.oldest());
             ledger.disk.compare(host.groups.pace.fitness.peer_latency());
         }
         let mut has_news = false;
         if has_lease(host)
-            && let Some(Group { raft, machine: StateMachine::Meta(meta), .. }) = host.group_mut()
+            && let Some(Group {
+                member: Member { raft, .. },
+                machine: StateMachine::Meta(meta),
+                ..
+            }) = host.group_mut()
         {
             has_news = self.lease.review(raft, meta, now, elapsed);
         } else {

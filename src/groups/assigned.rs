@@ -120,7 +120,7 @@ pub(crate) fn erase(groups: &mut Groups, name: GroupName) {
 pub(crate) fn keep_if_forked(groups: &mut Groups, name: &str) {
     let id = GroupName::new(name).ok().and_then(|name| groups.names.get(&name).copied());
     let is_needed = |id: &GroupId| {
-        let recovery = groups.group_at(*id).map(|group| group.raft.recovery());
+        let recovery = groups.group_at(*id).map(|group| group.member.raft.recovery());
         recovery.is_some_and(|recovery| recovery.is_forked() && !recovery.is_expendable())
     };
     if let Some(id) = id.filter(is_needed)
@@ -145,16 +145,16 @@ fn follows_its_stream(groups: &Groups, group: &Group) -> bool {
         trail.differs_in(stream.index())
             || own.leading.is_some() && trail.end() > stream.index().last()
     });
-    !is_contradicted && !group.raft.recovery().went_back()
+    !is_contradicted && !group.member.raft.recovery().went_back()
 }
 
 /// Describes a deleted stream that must be set aside, because it has stored messages while its server
 /// was cut off. The client that deleted it cannot have known of them.
 fn describe_late_messages(groups: &Groups, group: &Group, late: &LateDeletions) -> Option<String> {
-    let raft = &group.raft;
+    let raft = &group.member.raft;
     let is_deleted = late.groups.contains(raft.name().as_str());
     let stream =
-        group.stream().filter(|_| is_deleted && raft.policy.takes_census && !group.in_memory)?;
+        group.stream().filter(|_| is_deleted && group.member.takes_census() && !group.in_memory)?;
     let margin = if raft.leads() { Duration::ZERO } else { FOLLOWER_MARGIN };
     let since = groups.pace.wall.at(late.informed.max(groups.started?) + margin).as_timestamp();
     let state = stream.info();
@@ -425,7 +425,7 @@ impl Groups {
         self.add_group(group, new);
         if self.view.meta.as_ref().is_some_and(|meta| meta.is_self_managed) {
             self.with(group, |group, _| {
-                group.raft.set_assigned();
+                group.member.raft.set_assigned();
                 group.in_memory = storage == StorageType::Memory;
             });
         }
@@ -450,7 +450,7 @@ impl Groups {
         let mut group = self.slots.remove(id)?;
         self.assigned.removed.closed(id);
         self.assigned.blank.retain(|(blank, _)| *blank != id);
-        self.names.remove(group.raft.name());
+        self.names.remove(group.member.raft.name());
         let is_trusted = follows_its_stream(self, &group);
         let acked = match &mut group.machine {
             StateMachine::Consumer(consumer) if is_trusted => {

@@ -20,22 +20,22 @@ impl Group {
         if self.compaction_requested
             && self.stream().is_none_or(Stream::is_current)
             && self.meta().is_none_or(Meta::may_snapshot)
-            && self.raft.may_snapshot(true).is_ok()
+            && self.member.raft.may_snapshot(true).is_ok()
         {
             // If this attempt fails, the disk asks again when the log has changed.
             self.compaction_requested = false;
             self.begin_snapshot(context);
         }
         let Thresholds { usual: step, forced } = Thresholds::of(self, context);
-        let bytes = match self.raft.log_bytes() < step {
+        let bytes = match self.member.raft.log_bytes() < step {
             true => 0,
-            false => self.raft.compactable().bytes,
+            false => self.member.raft.compactable().bytes,
         };
         if bytes < step {
             self.snapshot_tried = 0;
         }
         let due = self.snapshot_tried.saturating_add(step);
-        if bytes < due || self.raft.may_snapshot(bytes >= forced).is_err() {
+        if bytes < due || self.member.raft.may_snapshot(bytes >= forced).is_err() {
             return;
         }
         // A rejected snapshot costs as much, and an immediate retry would be rejected too.
@@ -56,27 +56,33 @@ impl Group {
 
     pub(super) fn answer_snapshots(&mut self, context: &mut Context<'_>) {
         let writes = match &mut self.machine {
-            StateMachine::Plain(plain) => match plain.settle_snapshot(context, self.id, &self.raft)
-            {
-                None => return,
-                Some(true) => false,
-                Some(false) => {
-                    let description = "the state machine did not complete a snapshot".into();
-                    let error = ApiError { description, ..ApiError::CLUSTER_NOT_AVAIL };
-                    let fail = |id| context.out.answer(id, error_answer(error.clone()));
-                    return self.snapshot_requests.drain(..).for_each(fail);
+            StateMachine::Plain(plain) => {
+                match plain.settle_snapshot(context, self.id, &self.member.raft) {
+                    None => return,
+                    Some(true) => false,
+                    Some(false) => {
+                        let description = "the state machine did not complete a snapshot".into();
+                        let error = ApiError { description, ..ApiError::CLUSTER_NOT_AVAIL };
+                        let fail = |id| context.out.answer(id, error_answer(error.clone()));
+                        return self.snapshot_requests.drain(..).for_each(fail);
+                    }
                 }
-            },
-            StateMachine::Stream(stream) => stream.snapshotting() || self.raft.snapshotting(),
-            StateMachine::Meta(meta) => meta.snapshotting.is_some() || self.raft.snapshotting(),
-            StateMachine::Consumer(_) => self.raft.snapshotting(),
+            }
+            StateMachine::Stream(stream) => {
+                stream.snapshotting() || self.member.raft.snapshotting()
+            }
+            StateMachine::Meta(meta) => {
+                meta.snapshotting.is_some() || self.member.raft.snapshotting()
+            }
+            StateMachine::Consumer(_) => self.member.raft.snapshotting(),
         };
         // A halted member never finishes its snapshot.
-        if self.snapshot_requests.is_empty() || writes && !self.raft.stands_aside() {
+        if self.snapshot_requests.is_empty() || writes && !self.member.raft.stands_aside() {
             return;
         }
         for id in self.snapshot_requests.drain(..) {
-            let answer = format!("{{\"compacted\":{}}}", self.raft.status().first.previous());
+            let answer =
+                format!("{{\"compacted\":{}}}", self.member.raft.status().first.previous());
             context.out.answer(id, Answer::Json(Bytes::from(answer.into_bytes())));
         }
     }

@@ -55,7 +55,7 @@ impl Group {
         };
         let entry = step.to_bytes();
         let encode = |buffer: &mut Vec<u8>| buffer.extend_from_slice(&entry);
-        match self.raft.propose(context, EntryKind::Normal, entry.len(), encode) {
+        match self.member.raft.propose(context, EntryKind::Normal, entry.len(), encode) {
             Ok(()) => consumer.proposed(id, step),
             Err(error) => context.out.answer(id, error_answer(refusal(error))),
         }
@@ -68,7 +68,7 @@ impl Group {
             return consumer.reached(committed.index);
         }
         consumer.activity.now =
-            (own || !self.raft.others().is_empty()).then(|| context.wall_time());
+            (own || !self.member.raft.others().is_empty()).then(|| context.wall_time());
         for (kind, entry) in committed.entry.entries.views() {
             if kind != EntryKind::Normal {
                 continue;
@@ -85,7 +85,7 @@ impl Group {
                 Ok(None) => {}
                 Err(error) => {
                     let why = format!("record {}: {error}", committed.index);
-                    return self.raft.stop(context, why);
+                    return self.member.raft.stop(context, why);
                 }
             }
         }
@@ -96,7 +96,7 @@ impl Group {
     pub(super) fn snapshot_consumer(&mut self, context: &mut Context<'_>) -> bool {
         let StateMachine::Consumer(consumer) = &self.machine else { return false };
         let (index, data) = (consumer.applied(), consumer.snapshot());
-        if let Err(why) = self.raft.take_snapshot(context, index, data, true) {
+        if let Err(why) = self.member.raft.take_snapshot(context, index, data, true) {
             context.out.report(self.id, Report::SnapshotRefused(why));
         }
         true

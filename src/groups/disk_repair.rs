@@ -1,7 +1,7 @@
 //! Starts the repairs that a group's corrupt data needs, as soon as its state allows them.
 
 use super::group::{Group, StateMachine};
-use super::recovery::alone;
+use super::recovery::advance_alone;
 use crate::context::Context;
 use crate::event::Damaged;
 
@@ -11,20 +11,22 @@ impl Group {
         if let (StateMachine::Stream(stream), Damaged::Store(_)) = (&mut self.machine, &damaged) {
             stream.request_rescan();
         }
-        self.raft.handle_corruption(context, damaged);
+        self.member.raft.handle_corruption(context, damaged);
     }
 
     /// Returns whether a repair took a step, after which the group must settle again.
     #[inline(always)]
     pub(super) fn repair_disk(&mut self, context: &mut Context<'_>) -> bool {
-        if context.pace.options.repair_logs && alone::advance(self, context) {
+        if context.pace.options.repair_logs && advance_alone(self, context) {
             return true;
         }
-        if self.raft.needs_snapshot() && self.begin_snapshot(context) {
-            self.raft.began_snapshot();
+        if self.member.raft.needs_snapshot() && self.begin_snapshot(context) {
+            self.member.raft.began_snapshot();
         }
         let StateMachine::Stream(stream) = &mut self.machine else { return false };
         // A rescan would abandon the stream's snapshot.
-        !self.raft.is_opening() && !stream.snapshotting() && stream.rescan_if_requested(context)
+        !self.member.raft.is_opening()
+            && !stream.snapshotting()
+            && stream.rescan_if_requested(context)
     }
 }

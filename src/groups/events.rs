@@ -4,7 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::group::{Group, StateMachine};
-use super::recovery::Halt;
+use super::recovery::{after_read, revive};
 use super::step::Effect;
 use super::view::View;
 use super::{Groups, error_answer, review_memory};
@@ -48,13 +48,13 @@ impl Groups {
             Event::Written { through } => {
                 self.flushes.written(self.now, through);
                 while let Some(group) = self.out.next_written(through) {
-                    self.with(group, |group, cx| group.raft.handle_written(cx, through));
+                    self.with(group, |group, cx| group.member.raft.handle_written(cx, through));
                 }
             }
             Event::WrittenAhead(id) => {
                 self.flushes.written_ahead(id);
                 if let Some(group) = self.out.take_write(id) {
-                    self.with(group, |group, cx| group.raft.handle_written(cx, id));
+                    self.with(group, |group, cx| group.member.raft.handle_written(cx, id));
                 }
             }
             Event::StoredAhead(id) => {
@@ -88,7 +88,7 @@ impl Groups {
             Event::LoadFailed { load, failure } => {
                 let load = self.out.original_load(load);
                 self.with_load(load, |group, cx| {
-                    Halt::after_read(group, |it| it.handle_load_failed(cx, load, &failure))
+                    after_read(group, |it| it.handle_load_failed(cx, load, &failure))
                 });
             }
             Event::MessagesLost { load, lost } => {
@@ -112,7 +112,9 @@ impl Groups {
                 self.with(group, |group, _| group.configure_from_log());
             }
             Event::SnapshotLoaded { load, part } => {
-                self.with_load(load, |group, cx| group.raft.handle_snapshot_loaded(cx, load, part));
+                self.with_load(load, |group, cx| {
+                    group.member.raft.handle_snapshot_loaded(cx, load, part)
+                });
             }
             Event::DiskFull(full) => {
                 self.pace.disk_full = full;
@@ -145,7 +147,7 @@ impl Groups {
             }),
             Event::PageRead { load, page } => {
                 self.with_load(load, |group, cx| {
-                    Halt::after_read(group, |group| {
+                    after_read(group, |group| {
                         if let Some(stream) = group.stream_mut() {
                             stream.handle_page(cx, load, Ok(&page));
                         }
@@ -226,12 +228,13 @@ impl Groups {
         let PeerMessage { from, ref subject, mut reply, ref payload } = message;
 
         self.run_step(id, &mut |group, cx, _| {
-            let before = group.raft.idle_with(cx, from, subject).filter(|_| group.meta().is_none());
+            let before =
+                group.member.raft.idle_with(cx, from, subject).filter(|_| group.meta().is_none());
             let Some(before) = before else {
                 return group.handle_message(cx, from, subject, reply.take(), payload);
             };
-            group.raft.handle_message(cx, from, subject, reply.take(), payload);
-            match group.raft.idle_with(cx, from, subject) == Some(before) {
+            group.member.raft.handle_message(cx, from, subject, reply.take(), payload);
+            match group.member.raft.idle_with(cx, from, subject) == Some(before) {
                 true => Effect::Contact,
                 false => Effect::Any,
             }
@@ -245,7 +248,7 @@ impl Groups {
         }
         if View::is_fenced(self, group)
             && needs_lease(&request)
-            && self.group_at(group).is_some_and(|it| it.raft.leads())
+            && self.group_at(group).is_some_and(|it| it.member.raft.leads())
         {
             return self.out.answer(id, error_answer(ApiError::CLUSTER_NOT_AVAIL));
         }
@@ -267,11 +270,14 @@ impl Groups {
                 StateMachine::Plain(plain) => plain.timeout(),
                 _ => None,
             };
-            let (before, was_due) = (group.raft.queued_bytes(), timeout(group));
+            let (before, was_due) = (group.member.raft.queued_bytes(), timeout(group));
             if let Some(request) = request.take() {
                 group.request(cx, names, id, request);
             }
-            match only_proposes && group.raft.queued_bytes() > before && timeout(group) == was_due {
+            match only_proposes
+                && group.member.raft.queued_bytes() > before
+                && timeout(group) == was_due
+            {
                 true => Effect::Queued,
                 false => Effect::Any,
             }
@@ -287,12 +293,12 @@ impl Groups {
         {
             self.with_names(group, |group, cx, names| {
                 if group.may_sleep() {
-                    group.raft.sleep_if_idle(cx);
+                    group.member.raft.sleep_if_idle(cx);
                 }
                 group.handle_deadline(cx);
                 group.answer_due(cx, names);
             });
-            Halt::handle_deadline(self, group);
+            revive(self, group);
             // A deadline that never moves is a bug, and would loop forever. It may recur a few
             // times, because several timers of one group can expire at the same time.
             repeats =

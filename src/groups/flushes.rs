@@ -98,7 +98,7 @@ impl Groups {
         let Some(&id) = next.or(flushes.waiting.first()) else { return false };
         flushes.remove(id);
         let before = self.out.last_write();
-        self.with(id, |group, context| group.raft.flush(context));
+        self.with(id, |group, context| group.member.raft.flush(context));
         if max.is_some() {
             let Flushes { turn, in_flight, speed, .. } = &mut self.flushes;
             *turn = id.0.wrapping_add(1);

@@ -11,7 +11,7 @@ use crate::wire::StorageType;
 pub(crate) struct Footprint([u128; 3]);
 
 fn share_of(group: &Group) -> [u64; 3] {
-    let replicated = u64::from(!group.raft.others().is_empty());
+    let replicated = u64::from(!group.member.raft.others().is_empty());
     let Some(stream) = group.stream() else { return [0, 0, replicated] };
     let bytes = stream.stored_bytes().max(stream.config().max_bytes.try_into().unwrap_or(0));
     match stream.config().storage {

@@ -1,4 +1,4 @@
-//! One group: connects its Raft instance to its state machine.
+//! One group: connects its member to its state machine.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -13,7 +13,7 @@ use super::member_settings::MemberSettings;
 use super::membership::Changes;
 use super::memory::Held;
 use super::plain::{Plain, refuse_state};
-use super::recovery::{self, Census, Halt};
+use super::recovery;
 use super::resizing::ResizeTarget;
 use super::routing::{NEVER, Routing};
 use super::step::Effect;
@@ -30,6 +30,8 @@ use crate::event::{AsideCopy, Damaged, Failure, Opened, Request, StoreMark};
 use crate::ids::{GroupId, GroupName, Index, LoadId, PeerId, RequestId, Term};
 use crate::limits::Limits;
 use crate::raft::{self, Change, Raft, StateForm, Status};
+use crate::recovery::halt::Cause;
+use crate::replica::Member;
 use crate::stream::repair::incomplete::stored_target;
 use crate::stream::{Stream, decode_snapshot};
 use crate::subject::{Kind, Subject};
@@ -38,11 +40,11 @@ use crate::usage::AccountNumber;
 use crate::wake::{Wake, earliest};
 use crate::wire::{ApiError, ApiResponse, EntryKind, ResponseType, StorageType, WireError};
 
-/// A Raft instance and its state machine.
+/// A member of a group, and its state machine.
 #[derive(Debug)]
 pub(crate) struct Group {
     pub(crate) id: GroupId,
-    pub(crate) raft: Raft,
+    pub(crate) member: Member,
     pub(crate) machine: StateMachine,
     /// The term in which the state machine was last notified that this member leads, if it does.
     pub(crate) leading: Option<Term>,
@@ -69,21 +71,8 @@ pub(crate) struct Group {
     pub(super) wanted: Option<ResizeTarget>,
     /// The members' settings, if this is a self-managed stream.
     pub(super) settings: Option<Box<MemberSettings>>,
-    /// The time until which servers may still join again after a rescue, and keep their replicas.
-    pub(crate) rejoins_until: Time,
-    /// The state of the other replicas, while the group has no leader.
-    pub(super) census: Option<Box<Census>>,
-    pub(super) halt: Halt,
-    /// `None` unless the group's history has parted.
-    pub(super) divergence: Option<Box<recovery::Divergence>>,
-    /// Whether a consumer remembers sequences of this empty stream, which must then not start again.
-    pub(super) is_outlived: bool,
-    /// The number of the last rollback that this replica has responded to.
-    pub(super) reviewed: u64,
     /// The best of this stream's earlier replicas that the disk has set aside.
     pub(super) copy: Option<Box<AsideCopy>>,
-    /// Whether the group was opened with this member alone.
-    pub(super) configured_alone: bool,
     /// Whether a restart empties this replica.
     pub(super) in_memory: bool,
     /// Pending linearizable reads.
@@ -193,7 +182,7 @@ impl Group {
         }
         Self {
             id,
-            raft,
+            member: Member::new(id, raft, members == [me]),
             machine,
             leading: None,
             succession: None,
@@ -209,14 +198,7 @@ impl Group {
             routing: Routing::default(),
             wanted: None,
             settings: None,
-            rejoins_until: Time::ZERO,
-            census: None,
-            halt: Halt::default(),
             copy: None,
-            reviewed: 0,
-            is_outlived: false,
-            divergence: None,
-            configured_alone: members == [me],
             in_memory: false,
             queries: Queries::default(),
             announced: Leadership::default(),
@@ -232,18 +214,18 @@ impl Group {
 
     /// The Raft status. Between steps, it omits the contact that a sleeping group has through pulses.
     pub(crate) fn status(&self) -> Status {
-        self.raft.status()
+        self.member.raft.status()
     }
 
     /// The last record dispatched to the state machine.
     pub(crate) fn applied(&self) -> Index {
-        self.raft.handed().index
+        self.member.raft.handed().index
     }
 
     /// Whether the state machine has all committed records, and is not catching up.
     pub(super) fn is_settled(&self) -> bool {
         let behind = matches!(&self.machine, StateMachine::Stream(stream) if !stream.is_current());
-        self.raft.is_current() && !behind
+        self.member.raft.is_current() && !behind
     }
 
     /// Whether this is a plain group whose state machine is [behind](super::lag).
@@ -253,12 +235,13 @@ impl Group {
 
     /// Whether this replica is opening, or waits for the other members to let it take part.
     pub(crate) fn is_starting(&self) -> bool {
-        self.raft.is_opening() || !self.raft.is_intact() && self.routing.announce_at.is_none()
+        self.member.raft.is_opening()
+            || !self.member.raft.is_intact() && self.routing.announce_at.is_none()
     }
 
     /// Whether this replica receives the log, and applies it in time.
     pub(crate) fn keeps_up(&self) -> bool {
-        let Self { raft, routing, .. } = self;
+        let (raft, routing) = (&self.member.raft, &self.routing);
         let receives = raft.members().contains(&raft.me()) || routing.announce_at.is_some();
         receives && !raft.stands_aside() && !raft.applies().paused() && !self.is_behind()
     }
@@ -282,12 +265,12 @@ impl Group {
         let succession = self.succession.as_deref().map(Succession::deadline);
         let routed =
             earliest!(self.routing.deadline(), succession).map(|time| (time, Wake::Request));
-        let census = self.census.as_ref().map(|census| (census.deadline(), Wake::Repair));
+        let census = self.member.next_round().map(|time| (time, Wake::Repair));
         earliest!(machine, census, info, changes, routed)
     }
 
     pub(super) fn handle_deadline(&mut self, context: &mut Context<'_>) {
-        self.raft.handle_deadline(context);
+        self.member.raft.handle_deadline(context);
         self.continue_meta_snapshot(context);
         if let StateMachine::Stream(stream) = &mut self.machine
             && stream.deadline().is_some_and(|(time, _)| time <= context.now)
@@ -306,38 +289,38 @@ impl Group {
         let store_damaged = disk.damage.iter().any(|damaged| matches!(damaged, Damaged::Store(_)));
         match &mut self.machine {
             // Its state machine failed to start.
-            StateMachine::Plain(_) if self.raft.stands_aside() => {
-                self.raft.lagging.has_failed_alone = disk.is_blank()
+            StateMachine::Plain(_) if self.member.raft.stands_aside() => {
+                self.member.raft.lagging.has_failed_alone = disk.is_blank()
             }
             StateMachine::Plain(plain) => {
                 let is_unexplained = plain.recovered > Index::ZERO && !plain.is_identified;
                 if is_unexplained && self.wanted.is_some() && disk.is_blank() {
-                    self.raft.lagging.has_failed_alone = true;
+                    self.member.raft.lagging.has_failed_alone = true;
                     let why = "is older than this replica, and does not name its group";
-                    return refuse_state(context, self.id, &mut self.raft, why);
+                    return refuse_state(context, self.id, &mut self.member.raft, why);
                 }
-                self.raft.lagging.holds_joining = self.wanted.is_some();
+                self.member.raft.lagging.holds_joining = self.wanted.is_some();
                 let mark = StoreMark { applied: plain.recovered, ..StoreMark::default() };
-                self.raft.open(context, disk, Some(mark));
+                self.member.raft.open(context, disk, Some(mark));
             }
-            StateMachine::Consumer(_) => self.raft.open(context, disk, None),
+            StateMachine::Consumer(_) => self.member.raft.open(context, disk, None),
             StateMachine::Stream(stream) => {
                 // The member must not lead until the store has been read.
-                self.raft.set_may_lead(false);
+                self.member.raft.set_may_lead(false);
                 // A store that must be cleared counts as having applied nothing.
                 let only_adds = disk.only_adds.clone();
                 let applied = Stream::known_mark(mark, only_adds.as_ref(), context.limits);
                 stream.remember_schedules(disk.schedules.as_ref());
                 stream.expect_log(applied);
                 let configured = disk.configured.clone();
-                self.raft.store_target = stored_target(&disk, context.limits);
-                self.raft.open(context, disk, applied);
+                self.member.raft.store_target = stored_target(&disk, context.limits);
+                self.member.raft.open(context, disk, applied);
                 stream.remember_configuration(context.limits, configured.as_ref());
                 stream.open(context, mark, only_adds.as_ref(), store_damaged);
             }
             StateMachine::Meta(meta) => {
                 meta.open(context.now + context.timers.lost_quorum);
-                self.raft.open(context, disk, None);
+                self.member.raft.open(context, disk, None);
             }
         }
     }
@@ -351,11 +334,11 @@ impl Group {
         reply: Option<Subject>,
         payload: &Bytes,
     ) -> Effect {
-        if self.raft.is_forwarded(subject) {
+        if self.member.raft.is_forwarded(subject) {
             self.take_forwarded(context, from, payload);
             return Effect::Any;
         }
-        if self.raft.is_call(subject, payload) {
+        if self.member.raft.is_call(subject, payload) {
             self.handle_call(context, from, reply, payload);
             return Effect::Any;
         }
@@ -363,18 +346,19 @@ impl Group {
             self.handle_announcement(context, from, sender, payload);
             return Effect::Any;
         }
-        if recovery::rollback::is_suspended(self, &context.pace.cluster) {
+        if self.member.is_suspended(&recovery::surroundings(self), &context.pace.cluster) {
             return Effect::Any;
         }
         let StateMachine::Stream(stream) = &mut self.machine else {
-            self.raft.handle_message(context, from, subject, reply, payload);
+            self.member.raft.handle_message(context, from, subject, reply, payload);
             return Effect::Any;
         };
         match Kind::borrowed(subject) {
             // A forked replica may have other messages at the same sequences.
-            Some(Kind::Sync(_) | Kind::Comparison(_)) if self.raft.recovery().is_forked() => {}
+            Some(Kind::Sync(_) | Kind::Comparison(_))
+                if self.member.raft.recovery().is_forked() => {}
             Some(Kind::Sync(_)) => {
-                let log = self.raft.status().last.index;
+                let log = self.member.raft.status().last.index;
                 stream.handle_sync_request(context, from, reply, payload, log);
             }
             Some(Kind::Comparison(_)) => stream.handle_comparison(context, from, reply, payload),
@@ -391,8 +375,8 @@ impl Group {
                 stream.handle_catchup_ack(context, token, bytes, payload);
             }
             // A new member would get the messages that were given up from the old log. It asks again.
-            _ if self.renewal == Renewal::Writing && self.raft.others().is_empty() => {}
-            _ => self.raft.handle_message(context, from, subject, reply, payload),
+            _ if self.renewal == Renewal::Writing && self.member.raft.others().is_empty() => {}
+            _ => self.member.raft.handle_message(context, from, subject, reply, payload),
         }
         Effect::Any
     }
@@ -404,7 +388,7 @@ impl Group {
                 Err("another group with this name may serve".into())
             }
             StateMachine::Plain(plain) => {
-                self.raft.take_forwarded(context, from, payload).map(|()| plain.forwarded())
+                self.member.raft.take_forwarded(context, from, payload).map(|()| plain.forwarded())
             }
             StateMachine::Meta(_) => self.take_forwarded_assignment(context, from, payload),
             // A stream's entries depend on the leader's knowledge of the proposals in flight.
@@ -421,8 +405,8 @@ impl Group {
         if let StateMachine::Stream(stream) = &mut self.machine {
             stream.handle_failure(context, failure);
         }
-        self.halt.note_failed_write();
-        self.raft.handle_failure(context, failure);
+        self.member.note_cause(Cause::Write);
+        self.member.raft.handle_failure(context, failure);
     }
 
     pub(super) fn handle_store_failure(&mut self, context: &mut Context<'_>, failure: &Failure) {
@@ -439,14 +423,14 @@ impl Group {
         failure: &Failure,
     ) {
         match &mut self.machine {
-            StateMachine::Stream(stream) if !self.raft.owns_load(load) => {
+            StateMachine::Stream(stream) if !self.member.raft.owns_load(load) => {
                 let why = format!("{failure}");
                 if matches!(failure, Failure::Io(_)) {
                     stream.server.retry_read(context, load, &why);
                 }
                 stream.handle_read_failed(context, load, &why);
             }
-            _ => self.raft.handle_load_failed(context, load, failure),
+            _ => self.member.raft.handle_load_failed(context, load, failure),
         }
     }
 
@@ -460,7 +444,7 @@ impl Group {
         match (&mut self.machine, request) {
             (_, Request::StepDown { to }) => {
                 let kind = ResponseType::StreamLeaderStepDown;
-                let answer = if self.raft.leader() == Some(self.raft.me()) {
+                let answer = if self.member.raft.leader() == Some(self.member.raft.me()) {
                     Succession::begin(self, context, Goal::StepDown(to));
                     ApiResponse::success(kind)
                 } else {
@@ -473,27 +457,27 @@ impl Group {
                 self.change_members(context, id, Change::Remove(peer))
             }
             (_, Request::Campaign) => {
-                let answer = match self.raft.campaign_now(context) {
+                let answer = match self.member.raft.campaign_now(context) {
                     true => done(),
                     false => error_answer(ApiError::BAD_REQUEST),
                 };
                 context.out.answer(id, answer);
             }
             (_, Request::Observe { observer }) => {
-                self.raft.set_observer(context, observer);
+                self.member.raft.set_observer(context, observer);
                 context.out.answer(id, done());
             }
             (StateMachine::Plain(plain), Request::Forward { payload }) => {
                 if let Err(error) = plain.tenure.check(context) {
                     return context.out.answer(id, error_answer(error));
                 }
-                let taken = if self.raft.leads() {
+                let taken = if self.member.raft.leads() {
                     let encode = |buffer: &mut Vec<u8>| buffer.extend_from_slice(&payload);
                     let kind = EntryKind::Normal;
-                    let taken = self.raft.propose(context, kind, payload.len(), encode);
+                    let taken = self.member.raft.propose(context, kind, payload.len(), encode);
                     taken.map(|()| plain.forwarded())
                 } else {
-                    self.raft.forward(context, payload)
+                    self.member.raft.forward(context, payload)
                 };
                 let answer = taken.map_or_else(|error| error_answer(refusal(error)), |()| done());
                 context.out.answer(id, answer);
@@ -502,12 +486,16 @@ impl Group {
                 StateMachine::Plain(plain),
                 Request::Publish { payload, .. } | Request::Propose { entry: payload },
             ) => {
-                if let Err(error) = plain.propose(context, &mut self.raft, (id, NEVER), &payload) {
+                if let Err(error) =
+                    plain.propose(context, &mut self.member.raft, (id, NEVER), &payload)
+                {
                     context.out.answer(id, error_answer(error));
                 }
             }
             (StateMachine::Plain(plain), Request::ProposeBatch { mut entries }) => {
-                if let Err(error) = plain.propose_batch(context, &mut self.raft, id, &mut entries) {
+                if let Err(error) =
+                    plain.propose_batch(context, &mut self.member.raft, id, &mut entries)
+                {
                     context.out.answer(id, error_answer(error));
                 }
             }
@@ -521,7 +509,7 @@ impl Group {
                 context.out.answer(id, answer);
             }
             (StateMachine::Plain(plain), Request::Snapshot) => {
-                plain.request_snapshot(&self.raft);
+                plain.request_snapshot(&self.member.raft);
                 self.snapshot_requests.push(id);
             }
             (StateMachine::Plain(_), Request::Learn) if self.wanted.is_none() => {
@@ -550,17 +538,17 @@ impl Group {
 
     /// Exchanges the results of a step between Raft and the state machine, until neither has more.
     pub(super) fn settle(&mut self, context: &mut Context<'_>) {
-        self.raft.settle(context);
-        recovery::alone::review(self, context);
-        if recovery::rollback::review(self, context) {
+        self.member.raft.settle(context);
+        recovery::review_company(self, context);
+        if recovery::review_rollback(self, context) {
             return self.settle(context);
         }
         if let StateMachine::Plain(plain) = &mut self.machine {
-            plain.check_recovered(context, &mut self.raft);
+            plain.check_recovered(context, &mut self.member.raft);
         }
         // An application's state machine could not take back the records of a forked log.
         let is_plain = matches!(self.machine, StateMachine::Plain(_));
-        while !(is_plain && self.raft.recovery().is_forked()) {
+        while !(is_plain && self.member.raft.recovery().is_forked()) {
             self.install(context);
             self.apply(context);
             if self.stream().is_none() {
@@ -581,20 +569,20 @@ impl Group {
             StateMachine::Plain(_) | StateMachine::Meta(_) => None,
         };
         if let Some(applied) = applied {
-            self.raft.machine_processed(applied, applied);
+            self.member.raft.machine_processed(applied, applied);
         }
         if let StateMachine::Plain(plain) = &mut self.machine {
-            let joins = || !self.raft.members().contains(&self.raft.me());
+            let joins = || !self.member.raft.members().contains(&self.member.raft.me());
             let is_resizing = self.wanted.as_ref().is_some_and(|it| it.drops_any() || joins());
-            plain.lag.settle(context, (self.id, &mut self.raft), is_resizing);
+            plain.lag.settle(context, (self.id, &mut self.member.raft), is_resizing);
             plain.expire(context);
         }
         self.sync_store_before_install(context);
         self.settle_meta(context);
-        self.raft.note_leader(context.now);
+        self.member.raft.note_leader(context.now);
         self.follow_leadership(context);
         if let StateMachine::Plain(plain) = &mut self.machine {
-            plain.log_capacity(context, &mut self.raft);
+            plain.log_capacity(context, &mut self.member.raft);
         }
         if self.settings.is_some() && self.review_settings(context) {
             self.take_notices(context);
@@ -605,9 +593,9 @@ impl Group {
         self.compact_log(context);
         self.answer_snapshots(context);
         self.admit_joining(context);
-        self.changes.settle(context, &self.raft);
+        self.changes.settle(context, &self.member.raft);
         let has_stepped_down = self.succession.is_some() && Succession::settle(self, context);
-        if has_stepped_down || self.repair_disk(context) || recovery::settle(self, context) {
+        if has_stepped_down || self.repair_disk(context) || recovery::settle_census(self, context) {
             self.settle(context);
         }
     }
@@ -618,7 +606,7 @@ impl Group {
         if self.is_applying() {
             return;
         }
-        let Some(installed) = self.raft.take_installed(context) else { return };
+        let Some(installed) = self.member.raft.take_installed(context) else { return };
         match &mut self.machine {
             StateMachine::Plain(plain) => {
                 self.routing.snapshot_installed(context);
@@ -628,20 +616,20 @@ impl Group {
                 let position = installed.position;
                 let (index, term) = (position.index, position.term);
                 if let Err(error) = stream.install(context, index, term, &installed.data) {
-                    self.raft.stop(context, format!("the snapshot of {index}: {error}"));
+                    self.member.raft.stop(context, format!("the snapshot of {index}: {error}"));
                 }
-                self.raft.set_may_lead(stream.is_current());
+                self.member.raft.set_may_lead(stream.is_current());
             }
             StateMachine::Consumer(consumer) => {
                 let index = installed.position.index;
                 if let Err(error) = consumer.install(index, &installed.data) {
-                    self.raft.stop(context, format!("the snapshot of {index}: {error}"));
+                    self.member.raft.stop(context, format!("the snapshot of {index}: {error}"));
                 }
             }
             StateMachine::Meta(meta) => {
                 let index = installed.position.index;
                 if let Err(error) = meta.install(index, &installed.data, context.limits) {
-                    self.raft.stop(context, format!("the snapshot of {index}: {error}"));
+                    self.member.raft.stop(context, format!("the snapshot of {index}: {error}"));
                 }
             }
         }
@@ -651,32 +639,34 @@ impl Group {
         loop {
             let is_full = match &mut self.machine {
                 StateMachine::Stream(stream) => stream.paused(context),
-                StateMachine::Plain(plain) => !plain.processed(self.raft.applies().processed()),
+                StateMachine::Plain(plain) => {
+                    !plain.processed(self.member.raft.applies().processed())
+                }
                 StateMachine::Meta(meta) => meta.snapshotting.is_some(),
                 StateMachine::Consumer(_) => false,
             };
             if is_full {
                 return;
             }
-            let Some(committed) = self.raft.next_committed(context) else { return };
-            self.routing.committed(context, self.raft.call_inbox(), &committed);
+            let Some(committed) = self.member.raft.next_committed(context) else { return };
+            self.routing.committed(context, self.member.raft.call_inbox(), &committed);
             match &mut self.machine {
                 StateMachine::Plain(plain) => {
                     let own = self.leading == Some(committed.entry.term);
                     if plain.apply(self.id, &committed, own, context.out) {
-                        self.raft.handed_out(committed.index);
+                        self.member.raft.handed_out(committed.index);
                     }
                 }
                 StateMachine::Stream(stream) => {
-                    self.raft.handed_out(committed.index);
+                    self.member.raft.handed_out(committed.index);
                     stream.apply(context, committed.index, &committed.entry, &committed.record);
                 }
                 StateMachine::Consumer(_) => {
-                    self.raft.handed_out(committed.index);
+                    self.member.raft.handed_out(committed.index);
                     self.apply_steps(context, &committed);
                 }
                 StateMachine::Meta(_) => {
-                    self.raft.handed_out(committed.index);
+                    self.member.raft.handed_out(committed.index);
                     self.apply_assignments(context, &committed);
                 }
             }
@@ -684,24 +674,24 @@ impl Group {
     }
 
     fn follow_leadership(&mut self, context: &mut Context<'_>) {
-        self.info.had_leader |= self.raft.leader().is_some();
+        self.info.had_leader |= self.member.raft.leader().is_some();
         if let StateMachine::Stream(stream) = &mut self.machine {
-            stream.set_others(self.raft.others_ever());
-            stream.set_members(context, self.raft.others());
-            stream.set_leader(context, self.raft.leader());
-            if let Some(leader) = self.raft.leader() {
+            stream.set_others(self.member.raft.others_ever());
+            stream.set_members(context, self.member.raft.others());
+            stream.set_leader(context, self.member.raft.leader());
+            if let Some(leader) = self.member.raft.leader() {
                 let lead = context.pace.fitness.clocks.get(&leader).map(|it| it.estimate);
                 stream.clock_lead =
                     lead.unwrap_or_default().as_nanos().try_into().unwrap_or(i64::MAX);
             }
-            stream.set_quorum_lacks_room(self.raft.quorum_lacks_room(context));
+            stream.set_quorum_lacks_room(self.member.raft.quorum_lacks_room(context));
         }
         // A stream whose log has a configuration has served before, so some leader has waited.
         let waits =
             self.has_predecessor && self.stream().is_some_and(|it| it.logged_config().is_none());
         // A leadership begins from the state after a whole record.
         let may_lead = |term: &Term| self.leading == Some(*term) || !self.is_applying() && !waits;
-        let leading = self.raft.leadership().filter(may_lead);
+        let leading = self.member.raft.leadership().filter(may_lead);
         if leading == self.leading {
             return;
         }
@@ -720,7 +710,7 @@ impl Group {
     /// Closes the group. Pending requests fail with an unknown outcome, and the group issues no
     /// more writes.
     pub(super) fn close(&mut self, context: &mut Context<'_>) {
-        self.raft.wake(context);
+        self.member.raft.wake(context);
         let not_available = || error_answer(ApiError::CLUSTER_NOT_AVAIL);
         match &mut self.machine {
             StateMachine::Plain(plain) => plain.leadership_lost(context.out),

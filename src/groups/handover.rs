@@ -10,6 +10,7 @@ use super::group::Group;
 use super::succession::{Goal, Succession};
 use crate::context::Context;
 use crate::ids::{GroupId, PeerId, Term};
+use crate::replica::Member;
 use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wire::control::Unfit;
@@ -42,12 +43,14 @@ impl Handover {
             return *self = Self::default();
         }
         self.offers.retain(|_, offer| groups.now.since(offer.at) < RETRY_AFTER);
-        let led = groups.slots.iter().filter(|Group { id, raft, succession, .. }| {
-            Some(*id) > self.cursor
-                && succession.is_none()
-                && raft.leader() == Some(groups.me)
-                && fitness.yields_to_any(raft.others())
-        });
+        let led = groups.slots.iter().filter(
+            |Group { id, member: Member { raft, .. }, succession, .. }| {
+                Some(*id) > self.cursor
+                    && succession.is_none()
+                    && raft.leader() == Some(groups.me)
+                    && fitness.yields_to_any(raft.others())
+            },
+        );
         let led: Vec<_> = led.map(|group| group.id).take(GROUPS_PER_TICK).collect();
         self.cursor = led.get(GROUPS_PER_TICK - 1).copied();
         for id in led {
@@ -56,7 +59,8 @@ impl Handover {
     }
 
     fn transfer(&mut self, group: &mut Group, context: &mut Context<'_>) {
-        let (raft, fitness, term) = (&group.raft, &context.pace.fitness, group.raft.term());
+        let (raft, fitness, term) =
+            (&group.member.raft, &context.pace.fitness, group.member.raft.term());
         let others = raft.others().iter().copied();
         let mut peers: Vec<_> = others.filter(|it| fitness.is_responsive(*it)).collect();
         // A leader with a hung disk can neither vote nor catch a follower up, so it counts on the

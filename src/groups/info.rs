@@ -56,7 +56,7 @@ impl Names<'_> {
 impl Group {
     /// The health of this replica, taking both its log and its messages into account.
     pub(crate) fn health(&self, now: Time, timers: &Timers) -> Health {
-        let raft = self.raft.health_at(now, timers.heartbeat * 2);
+        let raft = self.member.raft.health_at(now, timers.heartbeat * 2);
         if let StateMachine::Stream(stream) = &self.machine
             && let Some(why) = stream.no_space()
             && !matches!(raft, Health::Aside(_))
@@ -85,7 +85,7 @@ impl Group {
             {
                 Health::Opening
             }
-            (_, Health::NoLeader { .. }) if self.is_outside() && self.raft.was_member() => {
+            (_, Health::NoLeader { .. }) if self.is_outside() && self.member.raft.was_member() => {
                 Health::NotAMember
             }
             (_, raft) => raft,
@@ -94,16 +94,16 @@ impl Group {
 
     /// The health that operators see. Replicas that differ need their attention, but go on serving.
     pub(super) fn reported_health(&self, now: Time, timers: &Timers, pairs: &Contacts) -> Health {
-        let late = self.raft.late_partners(pairs, now, timers.heartbeat * 2);
+        let late = self.member.raft.late_partners(pairs, now, timers.heartbeat * 2);
         match (&self.machine, late.unwrap_or_else(|| self.health(now, timers))) {
             (StateMachine::Stream(stream), Health::Healthy) => stream
                 .unresolved_difference()
                 .map_or(Health::Healthy, |(first, last)| Health::Differs { first, last }),
-            _ if super::recovery::Divergence::conflict(self).is_some() => {
-                Health::Stuck(alloc::format!("conflict: {}", super::recovery::CONFLICT))
+            _ if self.member.conflict().is_some() => {
+                Health::Stuck(alloc::format!("conflict: {}", crate::replica::CONFLICT))
             }
-            (_, health) if super::recovery::survivor(self).is_some() => {
-                Health::Stuck(alloc::format!("{health}; {}", super::recovery::STUCK))
+            (_, health) if self.member.survivor().is_some() => {
+                Health::Stuck(alloc::format!("{health}; {}", crate::replica::STUCK))
             }
             (_, health) => health,
         }
@@ -112,22 +112,22 @@ impl Group {
     /// Encodes nats-server's stream or consumer info, or only the cluster info for other groups,
     /// and adds the field `jetwake`.
     pub(super) fn describe(&self, context: &Context<'_>, names: Names<'_>) -> Bytes {
-        let mut own = self.group_info(context, names, &self.raft.status());
-        if self.raft.is_asleep() {
+        let mut own = self.group_info(context, names, &self.member.raft.status());
+        if self.member.raft.is_asleep() {
             own["asleep"] = json!(true);
         }
         let json = match &self.machine {
             StateMachine::Stream(stream) => {
                 add_stream_info(&mut own, stream, context.now, names);
                 self.add_settings_info(&mut own, names);
-                let mut info = stream_info(stream, &self.raft, context, names);
+                let mut info = stream_info(stream, &self.member.raft, context, names);
                 if self.settings.is_some() {
-                    info.config.num_replicas = self.raft.members().size() as i64;
+                    info.config.num_replicas = self.member.raft.members().size() as i64;
                 }
                 StreamInfoResponse::info(ResponseType::StreamInfo, info).to_bytes()
             }
             StateMachine::Consumer(consumer) => {
-                let mut info = consumer_info(consumer, &self.raft, context, names);
+                let mut info = consumer_info(consumer, &self.member.raft, context, names);
                 if let Topic { stream, consumer: Some(name), created, .. } = self.info.topic.clone()
                 {
                     info = ConsumerInfo { stream, name, created, ..info };
@@ -155,9 +155,9 @@ impl Group {
         names: Names<'_>,
     ) -> Option<StreamInfo> {
         let StateMachine::Stream(stream) = &self.machine else { return None };
-        let mut info = stream_info(stream, &self.raft, context, names);
+        let mut info = stream_info(stream, &self.member.raft, context, names);
         if self.settings.is_some() {
-            info.config.num_replicas = self.raft.members().size() as i64;
+            info.config.num_replicas = self.member.raft.members().size() as i64;
         }
         if let Some(cluster) = &mut info.cluster {
             let in_flight = context.limits.append_entries_in_flight;
@@ -175,7 +175,7 @@ impl Group {
         names: Names<'_>,
     ) -> Option<ConsumerInfo> {
         let StateMachine::Consumer(consumer) = &self.machine else { return None };
-        let mut info = consumer_info(consumer, &self.raft, context, names);
+        let mut info = consumer_info(consumer, &self.member.raft, context, names);
         if let Some(config) = &mut info.config {
             add_version(&mut config.metadata);
             consumer.backlog.add_to(&mut config.metadata);
@@ -193,7 +193,7 @@ impl Group {
 
     /// The group's leader and the progress of its other members.
     pub(crate) fn cluster_info(&self, context: &Context<'_>, names: Names<'_>) -> ClusterInfo {
-        cluster(&self.raft, &CatchupPeers::default(), context, names)
+        cluster(&self.member.raft, &CatchupPeers::default(), context, names)
     }
 
     /// Adds the fields that only a self-managed stream has, where they apply.
@@ -205,8 +205,8 @@ impl Group {
         if !differences.is_empty() {
             own["settings_differ"] = json!(differences);
         }
-        if self.is_outside() && self.raft.was_member() {
-            own[if super::recovery::rejoins(self) { "rejoining" } else { "removed" }] = json!(true);
+        if self.is_outside() && self.member.raft.was_member() {
+            own[if self.member.rejoins() { "rejoining" } else { "removed" }] = json!(true);
         }
     }
 
@@ -243,7 +243,7 @@ impl Group {
             "observer": status.observer,
             "aside": status.aside.as_ref().map(|why| names.in_text(why)),
             "impaired": impaired(status, names),
-            "new": self.raft.is_new(),
+            "new": self.member.raft.is_new(),
             "found": status.found.iter().map(|found| names.in_text(found)).collect::<Vec<_>>(),
         })
     }

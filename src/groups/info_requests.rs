@@ -51,15 +51,15 @@ impl Group {
         reply: Option<Subject>,
     ) {
         let Some(reply) = reply else { return };
-        let leads = self.raft.leader() == Some(self.raft.me());
+        let leads = self.member.raft.leader() == Some(self.member.raft.me());
         // In nats-server, only a consumer's leader subscribes to these requests.
         if matches!(self.machine, StateMachine::Consumer(_)) && !leads {
             return;
         }
         let (limits, timers) = (context.limits, context.timers);
         let standing = Standing {
-            me: self.raft.me(),
-            leader: self.raft.leader(),
+            me: self.member.raft.me(),
+            leader: self.member.raft.leader(),
             had_leader: self.info.had_leader,
             opened: self.info.opened,
             started,
@@ -74,7 +74,8 @@ impl Group {
     /// Sends the delayed responses that are due, unless another member has become the leader: it
     /// received the requests too.
     pub(super) fn answer_due(&mut self, context: &mut Context<'_>, names: Names<'_>) {
-        let follows = self.raft.leader().is_some_and(|leader| leader != self.raft.me());
+        let follows =
+            self.member.raft.leader().is_some_and(|leader| leader != self.member.raft.me());
         while let Some(reply) = self.info.requests.due(context.now) {
             if !follows {
                 self.answer_info(context, names, reply);
@@ -87,7 +88,7 @@ impl Group {
         let created = *created;
         let payload = match &self.machine {
             StateMachine::Plain(_) => {
-                let leader = self.raft.leader().and_then(|it| names.of_peers.get(&it));
+                let leader = self.member.raft.leader().and_then(|it| names.of_peers.get(&it));
                 alloc::format!("{}", serde_json::json!({ "cluster": { "leader": leader } })).into()
             }
             _ if context.out.clients.enabled => {
@@ -96,12 +97,12 @@ impl Group {
                 stream.or_else(consumer).unwrap_or_default()
             }
             StateMachine::Stream(machine) => {
-                let info = stream_info(machine, &self.raft, context, names);
+                let info = stream_info(machine, &self.member.raft, context, names);
                 StreamInfo { created, ..info }.to_bytes()
             }
             StateMachine::Consumer(machine) => {
                 let (stream, name) = (stream.clone(), name.clone().unwrap_or_default());
-                let info = consumer_info(machine, &self.raft, context, names);
+                let info = consumer_info(machine, &self.member.raft, context, names);
                 ConsumerInfo { stream, name, created, ..info }.to_bytes()
             }
             StateMachine::Meta(_) => return,
@@ -110,8 +111,8 @@ impl Group {
     }
 
     pub(crate) fn presence(&self) -> Presence {
-        let (members, leader) = (self.raft.members().clone(), self.raft.leader());
-        let opened = (!self.raft.is_opening()).then_some(self.info.opened);
+        let (members, leader) = (self.member.raft.members().clone(), self.member.raft.leader());
+        let opened = (!self.member.raft.is_opening()).then_some(self.info.opened);
         Presence { members, leader, opened, had_leader: self.info.had_leader }
     }
 

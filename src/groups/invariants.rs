@@ -24,7 +24,7 @@ impl Group {
             }
             StateMachine::Plain(_) | StateMachine::Meta(_) => None,
         };
-        self.raft.check_invariants(limits, applied)
+        self.member.raft.check_invariants(limits, applied)
     }
 }
 
@@ -66,7 +66,7 @@ impl Groups {
             )?;
         }
         for group in self.slots.iter() {
-            if let Some(peer) = group.raft.unpaired_partner(&self.pace.pairs) {
+            if let Some(peer) = group.member.raft.unpaired_partner(&self.pace.pairs) {
                 return Err(format!("group {} sleeps without pulses from {peer}", group.id));
             }
         }

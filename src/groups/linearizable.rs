@@ -58,7 +58,7 @@ impl Group {
         } else if let Err(error) = Tenure::of(&self.machine).check(context) {
             Err(error)
         } else {
-            self.raft.begin_read(context).map_err(refusal)
+            self.member.raft.begin_read(context).map_err(refusal)
         };
         match begun {
             Ok(read) => self.queries.0.push_back((id, read, Waiting::Query(query))),
@@ -70,7 +70,7 @@ impl Group {
     pub(super) fn settle_queries(&mut self, context: &mut Context<'_>) {
         self.queue_refusals(context);
         while let Some((_, read, _)) = self.queries.0.front()
-            && let readable @ (Ok(true) | Err(_)) = self.raft.is_readable(*read)
+            && let readable @ (Ok(true) | Err(_)) = self.member.raft.is_readable(*read)
             && let Some((id, _, waiting)) = self.queries.0.pop_front()
         {
             match (readable, waiting) {
@@ -89,7 +89,7 @@ impl Group {
                 context.out.answer(id, Answer::Json(json));
                 continue;
             });
-            match self.raft.begin_read(context) {
+            match self.member.raft.begin_read(context) {
                 Ok(read) => self.queries.0.push_back((id, read, Waiting::Refusal(json))),
                 Err(error) => context.out.answer(id, error_answer(refusal(error))),
             }
@@ -99,7 +99,7 @@ impl Group {
     fn answer_query(&mut self, context: &mut Context<'_>, id: RequestId, query: Query) {
         let request = match query {
             Query::Barrier => {
-                let index = self.raft.applies().last_handed_out();
+                let index = self.member.raft.applies().last_handed_out();
                 return context
                     .out
                     .succeed(id, Success::Readable { index }, || index_answer(index));

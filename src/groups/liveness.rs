@@ -9,6 +9,7 @@ use crate::exchange::{Liveness, ToCoordinator};
 use crate::ids::{GroupId, PeerId};
 use crate::internal::contacts::Contacts;
 use crate::internal::fitness::Fitness;
+use crate::replica::Member;
 use crate::time::Duration;
 use crate::wire::control::SleepChange;
 
@@ -35,9 +36,11 @@ impl Groups {
         super::recovery::peer_connected(self, peer);
         if self.pace.options.quick_rejoin {
             let me = self.me;
-            for id in self.select(|it| it.raft.leader().is_none_or(|of| of == peer || of == me)) {
+            for id in
+                self.select(|it| it.member.raft.leader().is_none_or(|of| of == peer || of == me))
+            {
                 self.with(id, |group, cx| {
-                    group.raft.peer_connected(cx, peer);
+                    group.member.raft.peer_connected(cx, peer);
                     group.stream_mut().into_iter().for_each(|it| it.peer_connected(cx, peer));
                 });
             }
@@ -47,9 +50,9 @@ impl Groups {
     /// Suspects `peer` in the groups that it leads, unless they had contact within `silence`.
     pub(crate) fn suspect(&mut self, peer: PeerId, silence: Duration) {
         let mut later = Duration::ZERO;
-        for id in self.select(|group| group.raft.leader() == Some(peer)) {
+        for id in self.select(|group| group.member.raft.leader() == Some(peer)) {
             self.with(id, |group, cx| {
-                if group.raft.suspect_leader(cx, silence, later) {
+                if group.member.raft.suspect_leader(cx, silence, later) {
                     later += CAMPAIGN_SPACING;
                 }
             });
@@ -58,8 +61,8 @@ impl Groups {
 
     /// Wakes the followers, whose acks tell their leaders that the disk is nearly full.
     pub(super) fn wake_followers(&mut self) {
-        for id in self.select(|group| group.raft.is_asleep() && !group.raft.leads()) {
-            self.with(id, |group, cx| group.raft.wake(cx));
+        for id in self.select(|group| group.member.raft.is_asleep() && !group.member.raft.leads()) {
+            self.with(id, |group, cx| group.member.raft.wake(cx));
         }
     }
 
@@ -81,11 +84,11 @@ pub(crate) fn follow(groups: &mut Groups, Liveness { contacts, fitness, fence, n
     groups.pace.fitness.lease_end = fence.linearizable;
     groups.view.fence = fence;
     for peer in news.changed {
-        for id in groups.select(|Group { raft, .. }| {
+        for id in groups.select(|Group { member: Member { raft, .. }, .. }| {
             raft.is_asleep()
                 && (raft.leader() == Some(peer) || raft.leads() && raft.others().contains(&peer))
         }) {
-            groups.with(id, |group, cx| group.raft.pairing_changed(cx, peer));
+            groups.with(id, |group, cx| group.member.raft.pairing_changed(cx, peer));
         }
     }
     news.suspects.into_iter().for_each(|(peer, silence)| groups.suspect(peer, silence));
@@ -93,7 +96,7 @@ pub(crate) fn follow(groups: &mut Groups, Liveness { contacts, fitness, fence, n
     groups.mail.extend(gone.map(ToCoordinator::Forget));
     news.sleep.into_iter().for_each(|(from, change)| follow_sleep(groups, from, change));
     if reviews_members {
-        for id in groups.select(|group| group.wanted.is_some() && group.raft.leads()) {
+        for id in groups.select(|group| group.wanted.is_some() && group.member.raft.leads()) {
             groups.with(id, |_, _| {});
         }
     }
@@ -103,7 +106,7 @@ pub(crate) fn follow(groups: &mut Groups, Liveness { contacts, fitness, fence, n
             group.stream().is_some_and(|it| {
                 moves_reads && (it.config().allow_direct || it.config().mirror_direct)
                     || it.may_expire()
-                        && group.raft.leader().is_some_and(|of| news.clocks.contains(&of))
+                        && group.member.raft.leader().is_some_and(|of| news.clocks.contains(&of))
             })
         }) {
             groups.with(id, |_, _| {});
@@ -115,12 +118,12 @@ fn follow_sleep(groups: &mut Groups, from: PeerId, SleepChange { group, asleep_a
     match (groups.names.get(&group).copied(), asleep_at) {
         (Some(id), Some(at)) => groups.with(id, |group, cx| {
             let is_idle = group.may_sleep() && !cx.pace.disk_full;
-            group.raft.leader_sleeps(cx, from, at, is_idle);
+            group.member.raft.leader_sleeps(cx, from, at, is_idle);
         }),
         (None, Some(_)) => groups.pace.pairs.announce(from, SleepChange { group, asleep_at: None }),
-        (Some(id), None) if groups.group_at(id).is_some_and(|it| it.raft.is_asleep()) => {
+        (Some(id), None) if groups.group_at(id).is_some_and(|it| it.member.raft.is_asleep()) => {
             inject_bug!(groups.config.limits, PartnerSleepsOn, { return });
-            groups.with(id, |group, cx| group.raft.wake(cx));
+            groups.with(id, |group, cx| group.member.raft.wake(cx));
         }
         (_, None) => {}
     }

@@ -134,11 +134,12 @@ impl MemberSettings {
 impl Group {
     /// Handles [`Event::SelfManaged`](crate::event::Event::SelfManaged).
     pub(super) fn set_self_managed(&mut self, context: &mut Context<'_>) {
-        self.raft.set_self_managed();
+        self.member.raft.set_self_managed();
         self.configure_from_log();
         let StateMachine::Stream(stream) = &mut self.machine else { return };
         stream.take_first_sequence_from_log();
-        let prefix = format!("$JSC.SETTINGS.{}.", PeerId::from_name(self.raft.name().as_str()));
+        let prefix =
+            format!("$JSC.SETTINGS.{}.", PeerId::from_name(self.member.raft.name().as_str()));
         context.out.subscribe(self.id, format!("{prefix}*").into());
         self.settings = Some(Box::new(MemberSettings {
             prefix,
@@ -154,7 +155,7 @@ impl Group {
 
     /// Whether this is a self-managed stream of which this server is known not to be a member.
     pub(crate) fn is_outside(&self) -> bool {
-        let outside = || !self.raft.members().contains(&self.raft.me());
+        let outside = || !self.member.raft.members().contains(&self.member.raft.me());
         self.settings.as_ref().is_some_and(|settings| settings.removed || outside())
     }
 
@@ -166,7 +167,7 @@ impl Group {
         sender: PeerId,
         payload: &Bytes,
     ) {
-        let (Some(settings), raft) = (&mut self.settings, &self.raft) else { return };
+        let (Some(settings), raft) = (&mut self.settings, &self.member.raft) else { return };
         if sender == raft.me() || from.is_some_and(|from| from != sender) {
             return;
         }
@@ -195,7 +196,7 @@ impl Group {
     /// whether the stream may have a configuration to propose.
     pub(super) fn review_settings(&mut self, context: &mut Context<'_>) -> bool {
         let (Some(settings), StateMachine::Stream(stream), raft) =
-            (&mut self.settings, &mut self.machine, &self.raft)
+            (&mut self.settings, &mut self.machine, &self.member.raft)
         else {
             return false;
         };

@@ -118,19 +118,20 @@ impl Group {
         change: Change,
     ) {
         if let Change::Remove(peer) = change
-            && self.raft.is_self_managed()
+            && self.member.raft.is_self_managed()
             && let Some(meta) = self.meta()
-            && let servers = self.raft.leads().then(|| self.servers(context.now, context.timers))
+            && let servers =
+                self.member.raft.leads().then(|| self.servers(context.now, context.timers))
             && let Err(error) = check_server_removal(meta.assignments(), servers.as_ref(), peer)
         {
             return context.out.answer(id, super::error_answer(error));
         }
-        if let (Change::Add(peer), None) = (change, self.raft.joining())
+        if let (Change::Add(peer), None) = (change, self.member.raft.joining())
             && let Some(stream) = self.stream_mut()
         {
             stream.forget_of(context, peer);
         }
-        self.changes.begin(context, &mut self.raft, id, change);
+        self.changes.begin(context, &mut self.member.raft, id, change);
     }
 }
 

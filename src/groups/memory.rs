@@ -84,8 +84,8 @@ pub(crate) struct Held {
 
 impl Held {
     fn of(group: &Group) -> Self {
-        let LogMemory { records, catchups } = LogMemory::of(&group.raft);
-        let logs = if group.in_memory { group.raft.log_bytes() } else { records };
+        let LogMemory { records, catchups } = LogMemory::of(&group.member.raft);
+        let logs = if group.in_memory { group.member.raft.log_bytes() } else { records };
         let deliveries = if group.leading.is_some() { group.delivery_bytes } else { 0 };
         let mut held = Self { logs, catchups, deliveries, ..Self::default() };
         let Some(stream) = group.stream() else { return held };
@@ -203,7 +203,7 @@ impl Memory {
     pub(super) fn update(&mut self, group: &mut Group, allowed: Allowances, configured: &Limits) {
         if allowed.adapts {
             let max = if self.is_short { configured.log_cache.get() / SHORT } else { u64::MAX };
-            LogMemory::evict(&mut group.raft, allowed.spares_records, max);
+            LogMemory::evict(&mut group.member.raft, allowed.spares_records, max);
         }
         let held = Held::of(group);
         self.own = self.own + held - core::mem::replace(&mut group.held, held);
@@ -265,13 +265,13 @@ impl Thresholds {
             (full, 0)
         } else if !allowed.spares_records {
             (limit / SHORT_MEMORY_LOG, limit / SHORT_MEMORY_LOG_IN_CATCHUP)
-        } else if LogMemory::unneeded(&group.raft) >= limit / MEMORY_LOG {
+        } else if LogMemory::unneeded(&group.member.raft) >= limit / MEMORY_LOG {
             (limit / MEMORY_LOG, full.saturating_mul(2))
         } else {
             (full, 0)
         };
         // A snapshot larger than the log that it frees would take disk bandwidth from the log.
-        let usual = usual.max(MIN_MEMORY_LOG).min(full).max(group.raft.snapshot_bytes());
+        let usual = usual.max(MIN_MEMORY_LOG).min(full).max(group.member.raft.snapshot_bytes());
         Self { usual, forced: forced.min(full.saturating_mul(2)).max(usual.saturating_mul(2)) }
     }
 }

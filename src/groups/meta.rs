@@ -44,26 +44,28 @@ impl Group {
 
     /// Whether a server is a member.
     pub(crate) fn has(&self, peer: PeerId) -> bool {
-        self.raft.members().contains(&peer)
+        self.member.raft.members().contains(&peer)
     }
 
     /// Lets the state machine apply its staged entries, and reports its progress to Raft.
     pub(super) fn settle_meta(&mut self, context: &Context<'_>) {
         let StateMachine::Meta(meta) = &mut self.machine else { return };
-        if self.raft.is_survivor() {
+        if self.member.raft.is_survivor() {
             meta.keep_unassigned();
         }
-        let has_all =
-            || self.raft.is_intact() && self.raft.handed().index == self.raft.last_index();
+        let has_all = || {
+            self.member.raft.is_intact()
+                && self.member.raft.handed().index == self.member.raft.last_index()
+        };
         meta.settle(
             context.now,
-            self.raft.is_current() || self.raft.renumbers_to().is_some() && has_all(),
+            self.member.raft.is_current() || self.member.raft.renumbers_to().is_some() && has_all(),
         );
-        if !context.pace.fitness.is_watched || !self.raft.is_self_managed() {
+        if !context.pace.fitness.is_watched || !self.member.raft.is_self_managed() {
             // Only a node with a lease follows them.
             meta.deletions.pending = Vec::new();
         }
-        self.raft.machine_processed(meta.applied(), meta.settled());
+        self.member.raft.machine_processed(meta.applied(), meta.settled());
     }
 
     /// Passes loaded records to Raft. At startup, the meta state machine also scans them for the
@@ -75,7 +77,7 @@ impl Group {
         records: &[Bytes],
     ) {
         if let StateMachine::Meta(meta) = &mut self.machine
-            && self.raft.is_opening()
+            && self.member.raft.is_opening()
         {
             // Raft rejects undecodable records below.
             for entry in records.iter().filter_map(|record| AppendEntry::decode(record).ok()) {
@@ -85,21 +87,21 @@ impl Group {
             }
         }
         if let StateMachine::Stream(stream) = &mut self.machine
-            && self.raft.is_opening()
+            && self.member.raft.is_opening()
         {
             stream.recall_firings(records, context.limits);
         }
-        self.raft.handle_loaded(context, load, records);
+        self.member.raft.handle_loaded(context, load, records);
     }
 
     /// Applies the assignments of a leader's snapshot before that snapshot replaces the log.
     pub(super) fn replace_assignments(&mut self, context: &mut Context<'_>) {
         let StateMachine::Meta(meta) = &mut self.machine else { return };
-        meta.may_have_forgotten(self.raft.may_have_forgotten());
-        if let Some((index, data)) = self.raft.received()
+        meta.may_have_forgotten(self.member.raft.may_have_forgotten());
+        if let Some((index, data)) = self.member.raft.received()
             && let Err(error) = meta.replace(index, data, context.limits)
         {
-            self.raft.stop(context, format!("the snapshot of {index}: {error}"));
+            self.member.raft.stop(context, format!("the snapshot of {index}: {error}"));
         }
     }
 
@@ -129,7 +131,7 @@ impl Group {
                 steps.due = Scheduler::after_step(context.now);
                 return meta.snapshotting = Some(steps);
             }
-            Ok(Some(data)) => self.raft.take_checked_snapshot(context, meta.settled(), data),
+            Ok(Some(data)) => self.member.raft.take_checked_snapshot(context, meta.settled(), data),
             Err(error) => Err(crate::command::SnapshotRefusal::Unreadable(format!("{error}"))),
         };
         if let Err(why) = taken {
@@ -140,7 +142,7 @@ impl Group {
     pub(super) fn apply_assignments(&mut self, context: &mut Context<'_>, committed: &Committed) {
         let own = self.leading == Some(committed.entry.term);
         let StateMachine::Meta(meta) = &mut self.machine else { return };
-        meta.may_have_forgotten(self.raft.may_have_forgotten());
+        meta.may_have_forgotten(self.member.raft.may_have_forgotten());
         let normal = committed.entry.entries.iter().filter(|part| part.kind == EntryKind::Normal);
         let entries = normal.map(|part| part.data);
         match meta.apply(committed.index, entries, own, context.limits) {
@@ -151,7 +153,9 @@ impl Group {
                     meta.finished.push((one, stream));
                 }
             }
-            Err(error) => self.raft.stop(context, format!("record {}: {error}", committed.index)),
+            Err(error) => {
+                self.member.raft.stop(context, format!("record {}: {error}", committed.index))
+            }
         }
     }
 
@@ -172,9 +176,9 @@ impl Group {
         context: &mut Context<'_>,
         payload: &Bytes,
     ) -> Result<(), ApiError> {
-        if !self.raft.leads() {
+        if !self.member.raft.leads() {
             check_readable(payload, context.limits)?;
-            return self.raft.forward(context, payload.clone()).map_err(not_proposed);
+            return self.member.raft.forward(context, payload.clone()).map_err(not_proposed);
         }
         self.propose_assignment(context, payload)?;
         if let StateMachine::Meta(meta) = &mut self.machine {
@@ -191,7 +195,7 @@ impl Group {
         payload: &Bytes,
     ) -> Result<(), String> {
         decode(payload, context.limits).map_err(|error| format!("{error}"))?;
-        self.raft.take_forwarded(context, from, payload)?;
+        self.member.raft.take_forwarded(context, from, payload)?;
         if let StateMachine::Meta(meta) = &mut self.machine {
             meta.forwarded();
         }
@@ -206,17 +210,20 @@ impl Group {
     ) -> Result<(), ApiError> {
         check_readable(entry, context.limits)?;
         let encode = |buffer: &mut Vec<u8>| buffer.extend_from_slice(entry);
-        self.raft.propose(context, EntryKind::Normal, entry.len(), encode).map_err(not_proposed)
+        self.member
+            .raft
+            .propose(context, EntryKind::Normal, entry.len(), encode)
+            .map_err(not_proposed)
     }
 
     /// The leader's view of the members. Those with recent contact are online. Those without any
     /// contact yet are awaited for two heartbeats after the election.
     pub(crate) fn servers(&self, now: Time, timers: &Timers) -> Servers {
-        let status = self.raft.status();
+        let status = self.member.raft.status();
         let heard = |heard: Time| now.since(heard) < timers.lost_quorum;
         let others = status.peers.iter().filter(|peer| peer.heard.is_some_and(heard));
         let online: BTreeSet<PeerId> =
-            others.map(|peer| peer.peer).chain([self.raft.me()]).collect();
+            others.map(|peer| peer.peer).chain([self.member.raft.me()]).collect();
         let new = |since: Time| now.since(since) < timers.heartbeat * 2;
         let awaited = status.peers.iter().filter(|peer| peer.heard.is_none());
         let awaited = awaited.filter(|_| status.leader_since.is_some_and(new));

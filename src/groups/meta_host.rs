@@ -26,11 +26,8 @@ pub(crate) struct MetaHost {
 
 /// Whether this server is no member of the meta group, and does not ask to be added after a rescue.
 pub(crate) fn is_outside(meta: &Group) -> bool {
-    let raft = &meta.raft;
-    raft.is_self_managed()
-        && !raft.is_opening()
-        && !meta.has(raft.me())
-        && !super::recovery::rejoins(meta)
+    let raft = &meta.member.raft;
+    raft.is_self_managed() && !raft.is_opening() && !meta.has(raft.me()) && !meta.member.rejoins()
 }
 
 impl MetaHost {
@@ -77,7 +74,7 @@ impl MetaHost {
     /// their assignments.
     pub(crate) fn follow_from_outside(&mut self) {
         if self.group().is_some_and(is_outside) {
-            self.with(|group, context| group.raft.announce_learner(context));
+            self.with(|group, context| group.member.raft.announce_learner(context));
         }
     }
 
@@ -93,13 +90,13 @@ impl MetaHost {
         configured.members = names;
         let known = known.clone();
         self.with(|group, _| {
-            group.configured_alone = peers == [group.raft.me()];
-            if peers.first() == Some(&group.raft.me()) {
-                group.raft.prefer();
+            group.member.is_configured_alone = peers == [group.member.raft.me()];
+            if peers.first() == Some(&group.member.raft.me()) {
+                group.member.raft.prefer();
             }
-            group.raft.begin_with(&peers, &Opened::default());
+            group.member.raft.begin_with(&peers, &Opened::default());
             if is_new {
-                group.raft.set_founding(Founding::New);
+                group.member.raft.set_founding(Founding::New);
             }
             if let Some(meta) = group.meta_mut() {
                 meta.name_servers(known);

@@ -11,8 +11,8 @@ impl Group {
             StateMachine::Plain(plain) => plain.tenure != super::plain::Tenure::Held,
             StateMachine::Consumer(_) | StateMachine::Meta(_) => true,
         };
-        let (term, leader) = (self.raft.term(), self.raft.leader());
-        Leadership { term, leader, takes_proposals: ready && self.raft.leads() }
+        let (term, leader) = (self.member.raft.term(), self.member.raft.leader());
+        Leadership { term, leader, takes_proposals: ready && self.member.raft.leads() }
     }
 
     /// Emits [`Command::Leadership`] if the leadership differs from the last one emitted.

@@ -62,7 +62,7 @@ impl Groups {
         let removed = self.assigned.removed.open.iter();
         let decide = |(id, at): (&GroupId, &Position)| {
             let fate = match self.group_at(*id) {
-                Some(group) if group.raft.may_be_needed(*at) => Fate::Wait,
+                Some(group) if group.member.raft.may_be_needed(*at) => Fate::Wait,
                 Some(group) => {
                     fate_of_removed(&facts(group, &self.pace.cluster), Incarnation::of(at.term))
                 }

@@ -24,8 +24,9 @@ use crate::event::Opened;
 use crate::exchange::ToCoordinator;
 use crate::ids::{GroupId, PeerId, Term};
 use crate::limits::Limits;
-use crate::raft::{Change, ChangeState, Members, Position, Raft};
+use crate::raft::{Change, ChangeState, Members, Position};
 use crate::recovery::Incarnation;
+use crate::replica::Member;
 use crate::time::Time;
 use crate::wire::control::Unfit;
 use crate::wire::{
@@ -145,8 +146,9 @@ impl ResizeTarget {
     /// Whether the membership must be reported to the meta group: a server is waiting to be
     /// removed, or a non-member has a newer replica, because a leader with an outdated assignment
     /// added it back. An only replica also reports a new incarnation, which no other disk would show.
-    fn must_report(&self, raft: &Raft) -> bool {
-        let is_unrecorded = raft.policy.takes_census
+    fn must_report(&self, member: &Member) -> bool {
+        let raft = &member.raft;
+        let is_unrecorded = member.takes_census()
             && self.assigned.len() == 1
             && Incarnation::of(raft.handed().term) > self.incarnation();
         let waits = self.drops_any() || is_unrecorded;
@@ -211,7 +213,7 @@ impl Group {
         if let Some(wanted) = &self.wanted
             && wanted.assigned.len() <= limits.members
         {
-            self.raft.begin_with(&wanted.assigned, disk);
+            self.member.raft.begin_with(&wanted.assigned, disk);
         }
     }
 
@@ -219,13 +221,13 @@ impl Group {
     /// periodically.
     fn ask_whether_needed(&mut self, context: &mut Context<'_>) {
         let Some(wanted) = &mut self.wanted else { return };
-        let probing = !wanted.assigned.contains(&self.raft.me())
-            && !self.raft.is_opening()
-            && self.raft.may_be_needed(wanted.not_needed);
+        let probing = !wanted.assigned.contains(&self.member.raft.me())
+            && !self.member.raft.is_opening()
+            && self.member.raft.may_be_needed(wanted.not_needed);
         match wanted.step {
             Step::Probe(retry_at) if probing && context.now < retry_at => {}
             _ if probing => {
-                self.raft.ask_whether_needed(context, &wanted.assigned);
+                self.member.raft.ask_whether_needed(context, &wanted.assigned);
                 wanted.step = Step::Probe(context.now + context.timers.lost_quorum);
             }
             _ => wanted.step = Step::None,
@@ -235,40 +237,43 @@ impl Group {
     /// Takes the next step towards the target. Returns whether the target is reached and must be
     /// reported to the meta group.
     pub(super) fn resize(&mut self, context: &mut Context<'_>) -> bool {
-        if !self.raft.leads() {
+        if !self.member.raft.leads() {
             self.ask_whether_needed(context);
             return false;
         }
         let has_lost_update = facts(self, &context.pace.cluster).has_lost_update()
-            && self.raft.status().change.is_none();
+            && self.member.raft.status().change.is_none();
         let Some(wanted) = &mut self.wanted else { return false };
-        wanted.led = Some(self.raft.term());
-        if let Some(retirement) = Retirement::of(&self.raft, &wanted.members, context.pace) {
+        wanted.led = Some(self.member.raft.term());
+        if let Some(retirement) = Retirement::of(&self.member, &wanted.members, context.pace) {
             let due = if let Step::Retire(due) = wanted.step { Some(due) } else { None };
-            wanted.step =
-                retirement.advance(context, &mut self.raft, due).map_or(Step::None, Step::Retire);
+            wanted.step = retirement
+                .advance(context, &mut self.member.raft, due)
+                .map_or(Step::None, Step::Retire);
             return false;
         }
-        if self.raft.joining().is_some_and(|peer| !wanted.members.contains(&peer)) {
-            self.raft.stop_adding();
+        if self.member.raft.joining().is_some_and(|peer| !wanted.members.contains(&peer)) {
+            self.member.raft.stop_adding();
         }
         let can_join = |peer| {
             !context.pace.cluster.has_left(peer)
                 && context.pace.fitness.of(peer) < Some(Unfit::FullDisk)
         };
-        let is_waiting = |peer: &PeerId| !self.raft.members().contains(peer) && can_join(*peer);
-        if self.raft.joining().is_some_and(|peer| !can_join(peer))
+        let is_waiting =
+            |peer: &PeerId| !self.member.raft.members().contains(peer) && can_join(*peer);
+        if self.member.raft.joining().is_some_and(|peer| !can_join(peer))
             && wanted.members.iter().any(is_waiting)
         {
-            self.raft.stop_adding();
+            self.member.raft.stop_adding();
             wanted.step = Step::None;
         }
         let now = context.now;
-        let (members, me) = (self.raft.members(), self.raft.me());
-        let keeps_up =
-            |peer| self.raft.keeps_up(context, peer) && context.pace.fitness.is_responsive(peer);
-        let keeps_others_out = |peer| self.raft.keeps_others_out(context, peer);
-        let departures = Departures::of(&self.raft, context);
+        let (members, me) = (self.member.raft.members(), self.member.raft.me());
+        let keeps_up = |peer| {
+            self.member.raft.keeps_up(context, peer) && context.pace.fitness.is_responsive(peer)
+        };
+        let keeps_others_out = |peer| self.member.raft.keeps_others_out(context, peer);
+        let departures = Departures::of(&self.member.raft, context);
         let departed = departures.removable();
         let is_blocked = || {
             departed.is_some()
@@ -276,7 +281,7 @@ impl Group {
         };
         match wanted.step {
             Step::Change(Change::Add(_), _) if is_blocked() => {}
-            Step::Change(change, retry_at) => match self.raft.state_of(change) {
+            Step::Change(change, retry_at) => match self.member.raft.state_of(change) {
                 ChangeState::Committed => {}
                 // The change is in progress, or failed only recently.
                 _ if now < retry_at => return false,
@@ -293,7 +298,7 @@ impl Group {
             Some(peer) => Some(Change::Remove(peer)),
             None => wanted.next_change(members, me, keeps_up, keeps_others_out, can_join),
         };
-        if change.is_none() && !wanted.must_report(&self.raft) && !has_lost_update {
+        if change.is_none() && !wanted.must_report(&self.member) && !has_lost_update {
             wanted.step = match departures.are_expected() {
                 true => Step::Wait(now + context.timers.heartbeat),
                 false => Step::None,
@@ -302,14 +307,16 @@ impl Group {
         }
         let drops_any = wanted.drops_any();
         let has_messages = |peer| match &self.machine {
-            StateMachine::Stream(stream) => stream.has_all(peer, self.raft.snapshot_sent(peer)),
+            StateMachine::Stream(stream) => {
+                stream.has_all(peer, self.member.raft.snapshot_sent(peer))
+            }
             StateMachine::Plain(plain) if drops_any => {
-                plain.lag.has_state(context, &self.raft, peer)
+                plain.lag.has_state(context, &self.member.raft, peer)
             }
             // Other groups have no data besides their log and snapshot.
             _ => true,
         };
-        let has_all = |peer| self.raft.has_last_change(peer) && has_messages(peer);
+        let has_all = |peer| self.member.raft.has_last_change(peer) && has_messages(peer);
         let safe = match departed {
             Some(_) => {
                 members.iter().filter(|it| keeps_up(*it) && has_all(*it)).count()
@@ -326,21 +333,21 @@ impl Group {
             // Ask only peers that keep up: any other may still lose the data that it reports.
             let mut incomplete = wanted.members.to_vec();
             incomplete.extend(members.iter().filter(|peer| !wanted.members.contains(peer)));
-            incomplete.retain(|peer| self.raft.keeps_up(context, *peer) && !has_all(*peer));
+            incomplete.retain(|peer| self.member.raft.keeps_up(context, *peer) && !has_all(*peer));
             let incomplete: Vec<_> =
-                incomplete.into_iter().map(|peer| self.raft.lacked_by(peer)).collect();
+                incomplete.into_iter().map(|peer| self.member.raft.lacked_by(peer)).collect();
             if let StateMachine::Stream(stream) = &mut self.machine {
                 stream.ask_for_all(context, &incomplete);
             }
             return false;
         }
         let Some(change) = change else {
-            self.raft.take_leave(context);
+            self.member.raft.take_leave(context);
             wanted.step = Step::Report(now + context.timers.lost_quorum);
             return true;
         };
         if let StateMachine::Stream(stream) = &mut self.machine
-            && self.raft.policy.takes_census
+            && self.member.takes_census()
             && !self.in_memory
             && *wanted.members == [me]
             && !stream.check_store(context)
@@ -359,10 +366,10 @@ impl Group {
         }
         if matches!(change, Change::Remove(_)) {
             // The addition that this member blocks begins again after its removal.
-            self.raft.stop_adding();
+            self.member.raft.stop_adding();
         }
         // A change that is rejected because another is in progress is retried later.
-        let _ = self.raft.change_members(context, change);
+        let _ = self.member.raft.change_members(context, change);
         wanted.step = Step::Change(change, now + context.timers.election_max);
         false
     }

@@ -12,6 +12,7 @@ use crate::context::Context;
 use crate::ids::PeerId;
 use crate::pace::Pace;
 use crate::raft::{Change, Raft};
+use crate::replica::Member;
 use crate::time::Time;
 use crate::wire::control::Unfit;
 
@@ -26,9 +27,9 @@ pub(super) struct Retirement {
 
 impl Retirement {
     /// Returns `None` unless two of the `target` members retire, and the meta group could remove them.
-    pub(super) fn of(raft: &Raft, target: &[PeerId], pace: &Pace) -> Option<Self> {
-        let fitness = &pace.fitness;
-        if fitness.retired.is_empty() || target.len() != 3 || !raft.policy.takes_census {
+    pub(super) fn of(member: &Member, target: &[PeerId], pace: &Pace) -> Option<Self> {
+        let (raft, fitness) = (&member.raft, &pace.fitness);
+        if fitness.retired.is_empty() || target.len() != 3 || !member.takes_census() {
             return None;
         }
         let stays = |peer: &&PeerId| match **peer == raft.me() {
@@ -72,11 +73,12 @@ impl Retirement {
 /// or [departed](super::departure).
 pub(crate) fn is_needed(groups: &Groups) -> bool {
     let Groups { pace, me, .. } = groups;
-    groups.slots.iter().any(|Group { raft, wanted, .. }| {
+    groups.slots.iter().any(|Group { member, wanted, .. }| {
+        let raft = &member.raft;
         let committed = raft.membership().at(raft.log().commit());
         let Some(wanted) = wanted.as_ref().filter(|_| committed.size() == 3) else { return false };
         let survives = |peer| peer != *me && pace.fitness.is_responsive(peer);
-        match Retirement::of(raft, &wanted.members, pace) {
+        match Retirement::of(member, &wanted.members, pace) {
             Some(Retirement { survivor }) => survives(survivor),
             None => {
                 committed.contains(me)

@@ -192,7 +192,7 @@ impl Group {
     /// Takes a request from this node's driver.
     pub(super) fn route(&mut self, context: &mut Context<'_>, id: RequestId, request: Routed) {
         let (bytes, until) = (entry_bytes(&request), context.now + context.timers.lost_quorum);
-        let serves = self.raft.leads() && Tenure::of(&self.machine).check(context).is_ok();
+        let serves = self.member.raft.leads() && Tenure::of(&self.machine).check(context).is_ok();
         let refused = if serves && self.routing.queued.is_empty() && bytes > 0 {
             self.perform_routed(context, (id, until), &request).err()
         } else if bytes > context.limits.peer_message.get().saturating_sub(OVERHEAD) {
@@ -219,7 +219,7 @@ impl Group {
     ) -> Result<(), ApiError> {
         match (&mut self.machine, request) {
             (StateMachine::Plain(plain), Routed::Propose { entry }) => {
-                plain.propose(context, &mut self.raft, (id, until), entry)
+                plain.propose(context, &mut self.member.raft, (id, until), entry)
             }
             (StateMachine::Meta(_), Routed::Manage { .. }) => {
                 self.routing.managed.push(Pending { id, request: request.clone(), until });
@@ -237,10 +237,10 @@ impl Group {
         id: RequestId,
         change: Change,
     ) -> Result<(), ApiError> {
-        match self.raft.state_of(change) {
+        match self.member.raft.state_of(change) {
             // The meta group decides on the members.
             _ if self.wanted.is_some() => return Err(ApiError::BAD_REQUEST),
-            ChangeState::Committed if self.raft.status().change.is_some() => {
+            ChangeState::Committed if self.member.raft.status().change.is_some() => {
                 return Err(ApiError::CLUSTER_NOT_LEADER);
             }
             ChangeState::Committed => context.out.answer(id, done()),
@@ -258,7 +258,7 @@ impl Group {
         reply: Option<Subject>,
         payload: &Bytes,
     ) {
-        match (self.raft.handle_call(context, from, reply.as_ref(), payload), reply) {
+        match (self.member.raft.handle_call(context, from, reply.as_ref(), payload), reply) {
             (Some(Call::Request { from: peer, term, serial, request }), Some(inbox)) => {
                 self.take_call(context, Caller { peer, inbox, serial }, term, &request);
             }
@@ -267,7 +267,9 @@ impl Group {
                 Some((pending, _)) => context.out.answer(pending.id, Answer::Json(json)),
                 None => {}
             },
-            (Some(Call::Progress { from, term, applied }), _) if term == self.raft.term() => {
+            (Some(Call::Progress { from, term, applied }), _)
+                if term == self.member.raft.term() =>
+            {
                 if let StateMachine::Plain(plain) = &mut self.machine {
                     plain.lag.note(context.now, from, applied);
                 }
@@ -284,7 +286,9 @@ impl Group {
         request: &Routed,
     ) {
         // A refusal could be wrong here: this may be the duplicate of a call that took effect.
-        if self.raft.leader() != Some(self.raft.me()) || self.raft.term() != term {
+        if self.member.raft.leader() != Some(self.member.raft.me())
+            || self.member.raft.term() != term
+        {
             return;
         }
         let (of_term, taken) = &mut self.routing.taken;
@@ -293,7 +297,7 @@ impl Group {
         }
         if taken.len() >= MAX_SENDERS {
             // Cannot fail: this member is the leader.
-            let _ = self.raft.step_down(context, None);
+            let _ = self.member.raft.step_down(context, None);
             return;
         }
         if !taken.entry(caller.inbox.clone()).or_default().insert(caller.serial) {
@@ -303,14 +307,14 @@ impl Group {
             (&mut self.machine, request)
         {
             let label = label(&caller.inbox, caller.serial);
-            return match plain.append(context, &mut self.raft, Some(&label), entry) {
+            return match plain.append(context, &mut self.member.raft, Some(&label), entry) {
                 Ok(()) => plain.forwarded(),
                 Err(error) => context.out.push(caller.respond(Err(RequestError::Refused(error)))),
             };
         }
         let id = context.out.submitted.unused_id();
         context.out.submitted.insert_remote(id, self.id, caller);
-        let begun = match self.raft.leads() {
+        let begun = match self.member.raft.leads() {
             true => self.perform_routed(context, (id, NEVER), request),
             false => Err(ApiError::CLUSTER_NOT_LEADER),
         };
@@ -322,7 +326,7 @@ impl Group {
     pub(super) fn settle_routed(&mut self, context: &mut Context<'_>) {
         if let Some(due) = self.routing.announce_at.as_mut().filter(|due| **due <= context.now) {
             *due = context.now + context.timers.heartbeat;
-            self.raft.announce_learner(context);
+            self.member.raft.announce_learner(context);
         }
         self.routing.retry_at.take_if(|due| *due <= context.now);
         if self.routing.len() == 0 {
@@ -337,7 +341,8 @@ impl Group {
                 break;
             }
         }
-        self.routing.expire(context, if self.raft.stands_aside() { NEVER } else { context.now });
+        self.routing
+            .expire(context, if self.member.raft.stands_aside() { NEVER } else { context.now });
     }
 
     fn settle_reads(&mut self, context: &mut Context<'_>) {
@@ -347,11 +352,11 @@ impl Group {
             StateMachine::Plain(_) | StateMachine::Consumer(_) => true,
         };
         while let Some((_, read)) = self.routing.reads.front()
-            && let readable = self.raft.is_readable(*read).map(|it| it && is_complete)
+            && let readable = self.member.raft.is_readable(*read).map(|it| it && is_complete)
             && readable != Ok(false)
             && let Some((pending, _)) = self.routing.reads.pop_front()
         {
-            let index: Index = self.raft.applies().last_handed_out();
+            let index: Index = self.member.raft.applies().last_handed_out();
             match readable {
                 Ok(_) => context
                     .out
@@ -363,14 +368,14 @@ impl Group {
 
     /// Begins, sends or refuses a request. Returns it if it must wait for a leader.
     fn send_routed(&mut self, context: &mut Context<'_>, pending: Pending) -> Option<Pending> {
-        let follows = self.raft.other_leader().is_ok();
+        let follows = self.member.raft.other_leader().is_ok();
         let sent = match &pending.request {
-            _ if !follows && !self.raft.leads() => return Some(pending),
+            _ if !follows && !self.member.raft.leads() => return Some(pending),
             Routed::Barrier if Tenure::of(&self.machine).check(context).is_err() => {
                 self.routing.retry(context, pending);
                 return None;
             }
-            Routed::Barrier => match self.raft.begin_replica_read(context) {
+            Routed::Barrier => match self.member.raft.begin_replica_read(context) {
                 Ok(read) => {
                     self.routing.reads.push_back((pending, read));
                     return None;
@@ -392,8 +397,11 @@ impl Group {
                     // A node that restarts with the same seed has the same inbox.
                     let last = Some(self.routing.serial).filter(|last| *last > 0);
                     let serial = last.unwrap_or(context.now.as_nanos() / 2) + 1;
-                    let (from, term, request) = (self.raft.me(), self.raft.term(), request.clone());
-                    self.raft.call_leader(context, &Call::Request { from, term, serial, request });
+                    let (from, term, request) =
+                        (self.member.raft.me(), self.member.raft.term(), request.clone());
+                    self.member
+                        .raft
+                        .call_leader(context, &Call::Request { from, term, serial, request });
                     self.routing.serial = serial;
                     self.routing.sent.insert(serial, (pending, term));
                     return None;
@@ -407,9 +415,9 @@ impl Group {
 
     /// Whether the leader has answered this term's probe. An error means that it does not answer.
     fn leader_knows_calls(&mut self, context: &mut Context<'_>) -> Result<bool, ApiError> {
-        let term = self.raft.term();
+        let term = self.member.raft.term();
         if let Some((_, probe)) = self.routing.probe.as_mut().filter(|(of, _)| *of == term) {
-            match probe.map_or(Ok(true), |read| self.raft.is_readable(read)) {
+            match probe.map_or(Ok(true), |read| self.member.raft.is_readable(read)) {
                 Ok(answered) => {
                     probe.take_if(|_| answered);
                     return Ok(answered);
@@ -417,7 +425,7 @@ impl Group {
                 Err(_) => self.routing.probe = None,
             }
         }
-        let read = self.raft.begin_replica_read(context).map_err(refusal)?;
+        let read = self.member.raft.begin_replica_read(context).map_err(refusal)?;
         self.routing.probe = Some((term, Some(read)));
         Ok(false)
     }

@@ -18,29 +18,29 @@ use crate::context::Context;
 impl Group {
     /// Asks a joining peer which messages it has, and admits it once it has all.
     pub(super) fn admit_joining(&mut self, context: &mut Context<'_>) {
-        let Some((peer, since)) = self.raft.held_back() else { return };
+        let Some((peer, since)) = self.member.raft.held_back() else { return };
         if let StateMachine::Plain(plain) = &self.machine
-            && plain.lag.has_state(context, &self.raft, peer)
+            && plain.lag.has_state(context, &self.member.raft, peer)
         {
-            self.raft.admit(context, peer);
+            self.member.raft.admit(context, peer);
         }
         let StateMachine::Stream(stream) = &mut self.machine else { return };
         if stream.serves(peer) {
             let lag = stream.catchup_peers().lag(peer);
-            return self.raft.hold_on(context.now, lag);
+            return self.member.raft.hold_on(context.now, lag);
         }
         // A nats-server does not respond to this request. It keeps requesting catchups while it is
         // missing messages, and pauses no longer than this between them.
         let max_silence = context.timers.catchup_silence + context.timers.lost_quorum;
         let silent = context.now.since(since) >= max_silence;
-        let proven = stream.has_all(peer, self.raft.snapshot_sent(peer));
+        let proven = stream.has_all(peer, self.member.raft.snapshot_sent(peer));
         if proven || silent {
             stream.stop_asking(context, peer);
-            return match proven || stream.may_be_nats_server(peer, self.raft.name()) {
-                true => self.raft.admit(context, peer),
-                false => self.raft.stop_adding(),
+            return match proven || stream.may_be_nats_server(peer, self.member.raft.name()) {
+                true => self.member.raft.admit(context, peer),
+                false => self.member.raft.stop_adding(),
             };
         }
-        stream.ask_for_all(context, &[self.raft.lacked_by(peer)]);
+        stream.ask_for_all(context, &[self.member.raft.lacked_by(peer)]);
     }
 }

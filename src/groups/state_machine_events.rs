@@ -32,11 +32,11 @@ impl Group {
         match event {
             StateMachineEvent::StartedAs { applied, window, identity, sessions } => {
                 (plain.sessions, plain.is_identified) = (sessions, identity.is_some());
-                if identity.is_some_and(|it| it != identity_of(self.raft.name())) {
+                if identity.is_some_and(|it| it != identity_of(self.member.raft.name())) {
                     return refuse_state(
                         context,
                         self.id,
-                        &mut self.raft,
+                        &mut self.member.raft,
                         "belongs to another group",
                     );
                 }
@@ -48,29 +48,29 @@ impl Group {
             StateMachineEvent::Served { .. } => plain.lag.is_blocked = false,
             StateMachineEvent::Started { applied, window } => {
                 (plain.window, plain.lag.is_watched) = (Some(window.get()), true);
-                if self.raft.is_opening() {
+                if self.member.raft.is_opening() {
                     plain.recovered = applied;
                     plain.has_state |= applied > Index::ZERO;
                 }
             }
             StateMachineEvent::Failed(why) => {
-                self.raft.lagging.has_failed_alone |=
-                    !self.raft.is_opening() && !self.raft.stands_aside();
-                self.raft.stop(context, format!("the state machine failed: {why}"));
+                self.member.raft.lagging.has_failed_alone |=
+                    !self.member.raft.is_opening() && !self.member.raft.stands_aside();
+                self.member.raft.stop(context, format!("the state machine failed: {why}"));
             }
             StateMachineEvent::Processed { through, applied } => {
-                self.raft.machine_processed(through, applied);
+                self.member.raft.machine_processed(through, applied);
             }
-            StateMachineEvent::Paused => self.raft.pause_applies(context),
-            StateMachineEvent::Resumed => self.raft.resume_applies(context),
+            StateMachineEvent::Paused => self.member.raft.pause_applies(context),
+            StateMachineEvent::Resumed => self.member.raft.resume_applies(context),
             StateMachineEvent::NeedsSnapshot => {
-                if self.raft.replay_snapshot(context) {
+                if self.member.raft.replay_snapshot(context) {
                     plain.processed(Index::MAX);
                 }
             }
-            StateMachineEvent::Checkpoint(step) => self.raft.checkpoint(context, step),
+            StateMachineEvent::Checkpoint(step) => self.member.raft.checkpoint(context, step),
             StateMachineEvent::TookPart { index, through } => {
-                self.raft.machine_took_part(context, index, through);
+                self.member.raft.machine_took_part(context, index, through);
             }
         }
     }
@@ -83,7 +83,7 @@ impl Group {
         data: Bytes,
     ) {
         let taken = match self.machine {
-            StateMachine::Plain(_) => self.raft.take_snapshot(context, index, data, false),
+            StateMachine::Plain(_) => self.member.raft.take_snapshot(context, index, data, false),
             StateMachine::Stream(_) | StateMachine::Consumer(_) | StateMachine::Meta(_) => {
                 Err(SnapshotRefusal::OfAStream)
             }
@@ -101,7 +101,7 @@ impl Group {
 
     /// Asks the state machine for a snapshot.
     pub(super) fn ask_for_snapshot(&self, context: &mut Context<'_>) -> bool {
-        let news = CheckpointUpdate::Wanted { frees: self.raft.compactable() };
+        let news = CheckpointUpdate::Wanted { frees: self.member.raft.compactable() };
         context.out.push(Command::Checkpoint { group: self.id, news });
         true
     }

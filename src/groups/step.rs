@@ -72,7 +72,7 @@ impl Groups {
             self.memory.update(group, self.pace.allowed, &self.config.limits);
             review_memory!(self);
         }
-        if group.raft.has_to_flush(self.memory.limits(&self.config.limits)) {
+        if group.member.raft.has_to_flush(self.memory.limits(&self.config.limits)) {
             self.flushes.insert(id);
         }
         Some(result)
@@ -140,23 +140,23 @@ impl Groups {
             borrow_context!(self, group.account, self.stretch.of(group, &self.config));
         let names = Names { of_peers: &self.peers, cluster: &self.cluster };
         let charge = Charge::begin(&mut self.usage, group, &mut context);
-        group.raft.count_pulses(&context.pace.pairs);
-        let was_asleep = group.raft.is_asleep();
+        group.member.raft.count_pulses(&context.pace.pairs);
+        let was_asleep = group.member.raft.is_asleep();
         let effect = step(group, &mut context, names);
         if let Some(charge) = charge {
             charge.count_in_flight(&mut self.usage, group);
         }
         match effect {
             Effect::Queued => {
-                if group.raft.has_to_flush(self.memory.limits(&self.config.limits)) {
+                if group.member.raft.has_to_flush(self.memory.limits(&self.config.limits)) {
                     self.flushes.insert(id);
                 }
                 return;
             }
             Effect::Contact if group.leading.is_some() => return,
             Effect::Contact if group.at_rest => {
-                group.raft.note_leader(self.now);
-                let deadline = earliest!(group.raft.deadline(), group.other_deadline);
+                group.member.raft.note_leader(self.now);
+                let deadline = earliest!(group.member.raft.deadline(), group.other_deadline);
                 return self.set_timer(id, deadline);
             }
             effect => group.at_rest = effect == Effect::Contact && group.is_settled(),
@@ -175,12 +175,12 @@ impl Groups {
         if group.wanted.is_some() && group.resize(&mut context) {
             self.resized.push(id);
         }
-        if group.raft.is_asleep() {
+        if group.member.raft.is_asleep() {
             let is_idle = group.may_sleep();
-            group.raft.wake_unless_idle(&mut context, is_idle);
+            group.member.raft.wake_unless_idle(&mut context, is_idle);
         }
-        if group.raft.is_asleep() && !was_asleep {
-            group.raft.release_memory();
+        if group.member.raft.is_asleep() && !was_asleep {
+            group.member.raft.release_memory();
             if let Some(stream) = group.stream_mut() {
                 stream.release_memory();
             }
@@ -188,7 +188,7 @@ impl Groups {
         self.footprint.update(group);
         self.memory.update(group, self.pace.allowed, &self.config.limits);
         review_memory!(self);
-        self.pace.pairs.watch(group.raft.others());
+        self.pace.pairs.watch(group.member.raft.others());
         match &group.machine {
             StateMachine::Stream(stream) if stream.is_uncounted() => self.pace.uncounted.insert(id),
             _ => self.pace.uncounted.remove(&id),
@@ -197,8 +197,8 @@ impl Groups {
             group.announce_leadership(&mut self.out);
         }
         group.other_deadline = group.deadline_besides_raft();
-        let deadline = earliest!(group.raft.deadline(), group.other_deadline);
-        if group.raft.has_to_flush(self.memory.limits(&self.config.limits)) {
+        let deadline = earliest!(group.member.raft.deadline(), group.other_deadline);
+        if group.member.raft.has_to_flush(self.memory.limits(&self.config.limits)) {
             self.flushes.insert(id);
         }
         if !matches!(group.machine, StateMachine::Plain(_)) {

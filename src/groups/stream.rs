@@ -76,24 +76,29 @@ impl Group {
             Request::Publish { subject, header, payload } => {
                 if header.is_empty()
                     && let Some(mut publisher) = stream.publisher()
-                    && publisher.propose_plain(context, &mut self.raft, id, (&subject, &payload))
+                    && publisher.propose_plain(
+                        context,
+                        &mut self.member.raft,
+                        id,
+                        (&subject, &payload),
+                    )
                 {
                     return;
                 }
                 let proposal = stream.publish(context, id, (subject, header, payload));
-                propose(stream, &mut self.raft, context, proposal);
+                propose(stream, &mut self.member.raft, context, proposal);
             }
             Request::Source { subject, header, payload } => {
                 let proposal = stream.publish_sourced(context, id, (subject, header, payload));
-                propose(stream, &mut self.raft, context, proposal);
+                propose(stream, &mut self.member.raft, context, proposal);
             }
             Request::Delete { sequence, no_erase } => {
                 let proposal = stream.delete(context, id, (sequence, no_erase));
-                propose(stream, &mut self.raft, context, proposal);
+                propose(stream, &mut self.member.raft, context, proposal);
             }
             Request::Purge { filter, before, keep } => {
                 let proposal = stream.purge(context, id, &filter, before, keep);
-                propose(stream, &mut self.raft, context, proposal);
+                propose(stream, &mut self.member.raft, context, proposal);
             }
             Request::Read { first, most, bytes } => {
                 stream.read(context, id, first, (most, bytes));
@@ -139,10 +144,10 @@ impl Group {
     /// durable.
     pub(super) fn sync_store_before_install(&mut self, context: &mut Context<'_>) {
         if let (StateMachine::Stream(stream), Some(through)) =
-            (&mut self.machine, self.raft.awaits_store())
+            (&mut self.machine, self.member.raft.awaits_store())
             && stream.keeps(context, through)
         {
-            self.raft.store_keeps(context, through);
+            self.member.raft.store_keeps(context, through);
         }
     }
 
@@ -150,7 +155,7 @@ impl Group {
     pub(super) fn take_notices(&mut self, context: &mut Context<'_>) -> bool {
         let StateMachine::Stream(stream) = &mut self.machine else { return false };
         while let Some(proposal) = stream.next_proposal(context) {
-            propose(stream, &mut self.raft, context, Some(proposal));
+            propose(stream, &mut self.member.raft, context, Some(proposal));
         }
         stream.exchange_pages(context);
         let mut any = false;
@@ -161,27 +166,27 @@ impl Group {
                     if notice == Notice::Renewing {
                         self.renewal = Renewal::Due;
                     }
-                    self.raft.set_may_lead(stream.is_current());
+                    self.member.raft.set_may_lead(stream.is_current());
                 }
                 Notice::Snapshot { index, data, .. } => {
                     // Forced, because running catchups were considered when the snapshot was begun.
-                    if let Err(why) = self.raft.take_snapshot(context, index, data, true) {
+                    if let Err(why) = self.member.raft.take_snapshot(context, index, data, true) {
                         context.out.report(self.id, Report::SnapshotRefused(why));
                     }
                 }
-                Notice::Committed(position) => self.raft.learn_committed(position),
+                Notice::Committed(position) => self.member.raft.learn_committed(position),
                 #[cfg(feature = "canaries")]
-                Notice::LogGivenUp => self.raft.delete_log(context),
+                Notice::LogGivenUp => self.member.raft.delete_log(context),
                 Notice::StepDown(why) => {
-                    if self.raft.step_down(context, None).is_ok() {
+                    if self.member.raft.step_down(context, None).is_ok() {
                         let why = format!("gave up leadership: {why}");
                         context.out.report(self.id, Report::Catchup(why));
                     }
                 }
                 Notice::StoreDamaged(damage) => {
-                    self.raft.note_damage(context, Damaged::Store(damage));
+                    self.member.raft.note_damage(context, Damaged::Store(damage));
                 }
-                Notice::Stopped(why) => self.raft.stop(context, why),
+                Notice::Stopped(why) => self.member.raft.stop(context, why),
             }
         }
         any
@@ -191,10 +196,12 @@ impl Group {
     pub(super) fn replace_snapshot(&mut self, context: &mut Context<'_>) {
         let StateMachine::Stream(stream) = &mut self.machine else { return };
         self.renewal = match self.renewal {
-            Renewal::Due if self.raft.may_snapshot(true).is_ok() && stream.snapshot(context) => {
+            Renewal::Due
+                if self.member.raft.may_snapshot(true).is_ok() && stream.snapshot(context) =>
+            {
                 Renewal::Writing
             }
-            Renewal::Writing if !stream.snapshotting() && !self.raft.snapshotting() => {
+            Renewal::Writing if !stream.snapshotting() && !self.member.raft.snapshotting() => {
                 Renewal::Done
             }
             unchanged => unchanged,
@@ -221,7 +228,7 @@ impl Groups {
                 && let Some(mut publisher) = stream.publisher()
             {
                 is_proposed = publisher.leadership().has_proposed(after)
-                    && publisher.propose_plain(context, &mut group.raft, request, message);
+                    && publisher.propose_plain(context, &mut group.member.raft, request, message);
             }
             Effect::Queued
         });
@@ -260,7 +267,7 @@ impl Groups {
 /// A group's stream, if this is its only replica and has clients' messages in flight. A request then
 /// waits for those, because on a single nats-server it would see them.
 pub(crate) fn stream_with_publishes(group: &Group) -> Option<&Stream> {
-    let stream = group.stream().filter(|_| group.raft.others().is_empty())?;
+    let stream = group.stream().filter(|_| group.member.raft.others().is_empty())?;
     stream.leadership().is_some_and(|it| it.has_requests()).then_some(stream)
 }
 

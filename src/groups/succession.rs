@@ -126,7 +126,7 @@ impl Succession {
         let has_successor = match this.goal {
             Goal::StepDown(_) => true,
             Goal::Transfer(to) => {
-                group.raft.keeps_up(context, to) && context.pace.fitness.is_responsive(to)
+                group.member.raft.keeps_up(context, to) && context.pace.fitness.is_responsive(to)
             }
             Goal::Leave => false,
         };
@@ -143,7 +143,7 @@ impl Succession {
 
     /// Whether the group serves JetStream's clients, and can commit their requests.
     fn can_drain(group: &Group, context: &Context<'_>) -> bool {
-        let (raft, fitness) = (&group.raft, &context.pace.fitness);
+        let (raft, fitness) = (&group.member.raft, &context.pace.fitness);
         let responsive = raft.others().iter().filter(|it| fitness.is_responsive(**it)).count();
         fitness.is_watched
             && !context.pace.is_stopping
@@ -169,7 +169,7 @@ fn is_idle(group: &Group, awaits_batches: bool) -> bool {
 }
 
 fn finish(group: &mut Group, context: &mut Context<'_>, goal: Goal) {
-    let raft = &mut group.raft;
+    let raft = &mut group.member.raft;
     if group.leading.is_some() && !matches!(group.machine, StateMachine::Plain(_)) {
         raft.flush(context);
     }

@@ -62,15 +62,17 @@ impl View {
             // A server outside the meta group has no lease, so it leads only where no member can.
             for id in groups.select(|group| group.wanted.is_some()) {
                 groups.with(id, |group, context| {
-                    let has_member = group.raft.others().iter().any(|it| members.contains(it));
-                    group.raft.set_observer(context, has_left && has_member);
+                    let has_member =
+                        group.member.raft.others().iter().any(|it| members.contains(it));
+                    group.member.raft.set_observer(context, has_left && has_member);
                 });
             }
         }
         if has_new_members {
             let is_removed = |peer: &_| groups.pace.cluster.has_left(*peer);
-            for id in groups.select(|it| it.raft.leads() && it.raft.others().iter().any(is_removed))
-            {
+            for id in groups.select(|it| {
+                it.member.raft.leads() && it.member.raft.others().iter().any(is_removed)
+            }) {
                 groups.with(id, |_, _| {});
             }
         }

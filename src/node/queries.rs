@@ -62,7 +62,8 @@ impl Node {
 
     /// Returns a group's Raft state; `None` if there is no such group.
     pub fn status(&self, group: GroupId) -> Option<raft::Status> {
-        self.group_at(group).map(|group| group.raft.status_with(&self.pool.home.groups.pace.pairs))
+        self.group_at(group)
+            .map(|group| group.member.raft.status_with(&self.pool.home.groups.pace.pairs))
     }
 
     /// Returns the `applied` index of a group's [`status`](Self::status), cheaply enough to call
@@ -265,9 +266,9 @@ impl Node {
     pub fn check_invariants(&self) -> Result<(), InvariantViolation> {
         let of_shards = self.pool.shards().flat_map(|shard| shard.groups.slots.iter());
         for group in of_shards.chain(self.coordinator.host.group()) {
-            group
-                .check_invariants(&self.pool.home.groups.config.limits)
-                .map_err(|what| InvariantViolation { group: group.raft.name().clone(), what })?;
+            group.check_invariants(&self.pool.home.groups.config.limits).map_err(|what| {
+                InvariantViolation { group: group.member.raft.name().clone(), what }
+            })?;
         }
         let shared = self.pool.shards().try_for_each(|Shard { groups, jetstream, .. }| {
             if self.assignments() != groups.assignments() {

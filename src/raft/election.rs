@@ -107,7 +107,7 @@ impl Candidate {
 /// restored. Until then it neither campaigns nor votes.
 fn awaits_objections(raft: &Raft, context: &Context<'_>) -> bool {
     let unheard = &context.pace.cluster.unheard;
-    let may_be_restored = !raft.policy.in_memory && raft.last_index() > Index::ZERO;
+    let may_be_restored = !raft.mandate.policy.in_memory && raft.last_index() > Index::ZERO;
     unheard.iter().any(|peer| raft.others().contains(peer))
         && may_be_restored
         && !raft.sightings.has_followed
@@ -207,7 +207,7 @@ impl Raft {
             if reply.is_none() {
                 self.member_announced(context, candidate);
             }
-            let is_recovering = reply.is_some() && self.policy.takes_census;
+            let is_recovering = reply.is_some() && self.mandate.policy.takes_census;
             if is_recovering
                 && self.membership.possible_others(self.log.commit()).contains(&candidate)
             {
@@ -264,7 +264,7 @@ impl Raft {
         }
         // An intact initial member has lost no record, so its vote counts even with an empty log.
         // In a configured group, it became intact by finding every other member's log empty.
-        let has_founded = self.policy.takes_census && !self.assigned && self.is_intact();
+        let has_founded = self.mandate.policy.takes_census && !self.assigned && self.is_intact();
         let initial_member = self.founding.is_initial_member() || has_founded;
         inject_bug!(context.limits, WipedDiskVotes, initial_member = true);
         let response = VoteResponse {

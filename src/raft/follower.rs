@@ -297,7 +297,8 @@ impl Raft {
             }
             // Above the snapshot, a committed record has another term here.
             LogMatch::Covered
-                if !self.policy.takes_census || entry.previous_index <= self.log.base().index => {}
+                if !self.mandate.policy.takes_census
+                    || entry.previous_index <= self.log.base().index => {}
             LogMatch::Covered | LogMatch::Conflicts => {
                 if self.drop_conflict(context, entry.previous_index) {
                     self.request_catchup(context, Some((entry, record)));
@@ -323,7 +324,7 @@ impl Raft {
         inject_bug!(context.limits, UnknownTermConflicts, { return self.drop_entire_log(context) });
         if index <= self.log.commit() {
             let why = format!("a leader contradicts committed record {index}");
-            if self.policy.takes_census {
+            if self.mandate.policy.takes_census {
                 let fork = Damage::of_replica(Impairment::FORKED, why);
                 self.fence(context, LostState::Everything, alloc::vec![fork]);
             } else {

@@ -64,7 +64,7 @@ impl Raft {
         let covered = self.snapshots.covered().unwrap_or_default().index;
         holds!(
             base.index <= covered
-                || self.snapshots.is_missing(&self.log) && self.policy.takes_census,
+                || self.snapshots.is_missing(&self.log) && self.mandate.policy.takes_census,
             "{} is compacted, but the snapshot ends at {covered}",
             base.index
         );

@@ -16,7 +16,7 @@
 //! * Replication: `catchup`, `apply`, `compaction`, `install`, `loaded`.
 //! * Members: `member_changes`, `quorum`, `non_members`, `removed_replicas`.
 //! * Startup and failures: `startup`, `recovering`, `replay`, `sole_recovery`, `corruption`,
-//!   `sightings`, `room`, `fail_stop`, `drop_reason`.
+//!   `mandate`, `sightings`, `room`, `fail_stop`, `drop_reason`.
 //! * Inspection: `status`, `health`, `idle`, `awaited`, `invariants`.
 
 mod apply;
@@ -43,6 +43,7 @@ mod loaded;
 mod loads;
 mod log;
 mod log_memory;
+mod mandate;
 mod member_changes;
 mod membership;
 mod non_members;
@@ -77,7 +78,7 @@ use crate::ids::{GroupId, GroupName, Index, LoadId, LogSize, PeerId, Term, Write
 use crate::limits::Limits;
 use crate::outbox::Outbox;
 use crate::random::Random;
-use crate::recovery::{Company, Incarnation, Phase, Policy};
+use crate::recovery::Incarnation;
 use crate::subject::{self, Subject};
 use crate::time::Time;
 use crate::wake::{Wake, earliest};
@@ -106,6 +107,7 @@ pub(crate) use leader::APPEND_ENTRY_OVERHEAD;
 pub use leader::ProposeError;
 pub use log::Position;
 pub(crate) use log_memory::LogMemory;
+pub(crate) use mandate::{LogDamage, Mandate, Rescue};
 pub use membership::{Change, ChangeError, ChangeState, Membership};
 pub use quorum::Members;
 pub(crate) use read_index::ReadIndex;
@@ -169,19 +171,14 @@ pub struct Raft {
     founding: Founding,
     recovery: Recovery,
     record_server: RecordServer,
-    pub(crate) policy: Policy,
-    pub(crate) phase: Phase,
-    /// As of the group's last step.
-    pub(crate) company: Company,
-    pub(crate) sightings: sightings::Sightings,
-    /// See [`await_census`](Self::await_census).
-    pub(crate) awaits_census: bool,
+    mandate: Mandate,
+    sightings: sightings::Sightings,
     /// Whether this start found that the log may have lost its end, and discarded nothing itself.
-    pub(crate) lost_only_log_end: bool,
+    lost_only_log_end: bool,
     /// See [`take_started_empty`](Self::take_started_empty).
     started_empty: bool,
     /// The record that a snapshot must cover to replace corrupt data.
-    pub(crate) corrupt_through: Option<Index>,
+    corrupt_through: Option<Index>,
     /// The snapshot to which the store was catching up before this start. The log has reached it.
     pub(crate) store_target: Index,
     room: room::Room,
@@ -328,11 +325,8 @@ impl Raft {
             founding: Founding::Unknown,
             recovery: Recovery::default(),
             record_server: RecordServer::default(),
-            policy: Policy::default(),
-            phase: Phase::default(),
-            company: Company::default(),
             sightings: sightings::Sightings::default(),
-            awaits_census: false,
+            mandate: Mandate::default(),
             lost_only_log_end: false,
             started_empty: false,
             corrupt_through: None,
@@ -354,7 +348,7 @@ impl Raft {
         reply: Option<Subject>,
         payload: &Bytes,
     ) {
-        if !self.state.is_running() || self.phase.is_salvaging() {
+        if !self.state.is_running() || self.mandate.is_salvaging() {
             return;
         }
         self.wake(context);
@@ -402,7 +396,7 @@ impl Raft {
             ));
         }
         if let Err(DropReason::FarTerm { term, current }) = handled
-            && self.policy.takes_census
+            && self.mandate.policy.takes_census
             && Incarnation::of(term) > Incarnation::of(current)
         {
             // The census would not ask a server that the group has removed.

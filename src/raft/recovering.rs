@@ -4,7 +4,8 @@ use alloc::format;
 use alloc::string::String;
 
 use super::recovery::{LostState, Recovery};
-use super::{Context, Founding, Position, Raft, State, lend, send_to, view};
+use super::sightings::Sightings;
+use super::{Context, Founding, LogDamage, Position, Raft, State, lend, send_to, view};
 use crate::event::{Damage, Damaged, Impairment};
 use crate::ids::{Index, PeerId, Term};
 use crate::outbox::Outbox;
@@ -16,6 +17,18 @@ use crate::wire::{VoteRequest, VoteResponse};
 impl Raft {
     pub(crate) const fn recovery(&self) -> &Recovery {
         &self.recovery
+    }
+
+    /// What this member has seen of other histories.
+    pub(crate) const fn sightings(&mut self) -> &mut Sightings {
+        &mut self.sightings
+    }
+
+    pub(crate) const fn log_damage(&self) -> LogDamage {
+        LogDamage {
+            is_corrupt: self.corrupt_through.is_some(),
+            lost_only_end: self.lost_only_log_end,
+        }
     }
 
     /// Whether this member may vote, campaign and acknowledge.
@@ -46,7 +59,7 @@ impl Raft {
     /// This member's part of a replica's state in a census.
     pub(crate) fn describe(&self) -> Replica {
         let end = self.recovery.stored_end(&self.log);
-        let is_busy = self.phase.is_salvaging() || self.is_renumbering() && self.is_intact();
+        let is_busy = self.mandate.is_salvaging() || self.is_renumbering() && self.is_intact();
         let condition = match self.state {
             State::Halted(_) => Condition::Halted,
             _ if self.is_opening() || is_busy => Condition::Busy,
@@ -91,7 +104,7 @@ impl Raft {
     /// which every member rejects with its own term.
     pub(super) fn probe_terms(&mut self, context: &mut Context<'_>) {
         let retry_at = context.now + context.timers.heartbeat;
-        let probed = match self.company {
+        let probed = match self.mandate.company {
             Company::Nobody => self.membership.others().to_vec(),
             _ => self.membership.possible_others(self.log.commit()),
         };
@@ -104,9 +117,10 @@ impl Raft {
             && self.is_new()
             && self.leader().is_some();
         let is_assigned_blank = self.assigned && self.recovery.is_blank();
-        let is_unproven =
-            self.policy.takes_census && self.company != Company::Nobody && !is_assigned_blank;
-        if self.membership.others().is_empty() && is_unproven || self.phase.is_salvaging() {
+        let is_unproven = self.mandate.policy.takes_census
+            && self.mandate.company != Company::Nobody
+            && !is_assigned_blank;
+        if self.membership.others().is_empty() && is_unproven || self.mandate.is_salvaging() {
             // The lost records may have added members.
             return;
         }
@@ -124,7 +138,7 @@ impl Raft {
         if self.recovery.note_probe(peer) {
             self.probe_terms(context);
         }
-        if let (true, State::Leader(leader)) = (self.policy.in_memory, &mut self.state) {
+        if let (true, State::Leader(leader)) = (self.mandate.policy.in_memory, &mut self.state) {
             leader.peers.entry(peer).or_default().has_lost_votes = true;
             let has_lost =
                 |peer: &PeerId| leader.peers.get(peer).is_some_and(|it| it.has_lost_votes);
@@ -167,7 +181,7 @@ impl Raft {
     /// majority of the members.
     fn finish_probe(&mut self, context: &mut Context<'_>, by_majority: bool) {
         let (is_blank, has_leader) = (self.recovery.is_blank(), self.leader().is_some());
-        if self.company == Company::AnyServer && is_blank {
+        if self.mandate.company == Company::AnyServer && is_blank {
             return;
         }
         let Some(promised) = self.recovery.probed_term(view!(self), has_leader) else { return };
@@ -194,7 +208,7 @@ impl Raft {
             if self.membership.end_probe(is_blank) {
                 self.members_changed();
             }
-            self.recovery.note_repaired(context.out, view!(self), self.policy.takes_census);
+            self.recovery.note_repaired(context.out, view!(self), self.mandate.policy.takes_census);
             self.become_intact(context);
         }
         self.campaign_early_if_preferred(context);
@@ -215,7 +229,7 @@ impl Raft {
             self.receiving_snapshot() || self.is_survivor() || self.snapshots.is_missing(&self.log)
         };
         if self.recovery.has_fetched(&self.log) && self.state.is_running() && !waits() {
-            self.recovery.note_repaired(context.out, view!(self), self.policy.takes_census);
+            self.recovery.note_repaired(context.out, view!(self), self.mandate.policy.takes_census);
             self.become_intact(context);
         }
     }

@@ -21,7 +21,7 @@ impl Raft {
         if self.recovery.tail().is_some() {
             // A vote that waits for the disk must not follow the record of the loss.
             self.terms.drop_unsent();
-            self.recovery.discard_tail(lend!(self, context), self.policy.takes_census);
+            self.recovery.discard_tail(lend!(self, context), self.mandate.policy.takes_census);
         }
     }
 
@@ -67,7 +67,7 @@ impl Raft {
         let Some(tail) = self.recovery.tail().filter(|_| self.is_sole_member()) else {
             return false;
         };
-        if tail.is_stuck() && self.phase.is_salvaging() {
+        if tail.is_stuck() && self.mandate.is_salvaging() {
             self.discard_tail(context);
             return true;
         }
@@ -82,8 +82,11 @@ impl Raft {
     }
 
     fn replace_record(&mut self, context: &mut Context<'_>, record: &Bytes) {
-        let max =
-            if self.company == Company::Nobody { u64::MAX } else { context.limits.log_cache.get() };
+        let max = if self.mandate.company == Company::Nobody {
+            u64::MAX
+        } else {
+            context.limits.log_cache.get()
+        };
         let fits = self.recovery.tail_mut().is_some_and(|tail| tail.reserve(record, max));
         if fits && self.replay_tail(context, record) {
             self.log.replace_last(record.clone());
@@ -99,7 +102,7 @@ impl Raft {
         let Some((commit, entry)) = admitted else { return false };
         // A change may depend on one in a record that a member without peers has skipped.
         if let Err(error) = self.replay_change(index, &entry, context.limits)
-            && self.company != Company::Nobody
+            && self.mandate.company != Company::Nobody
         {
             self.halt(context, format!("log record {index}: {error}"));
             return false;

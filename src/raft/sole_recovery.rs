@@ -15,11 +15,13 @@ use bytes::Bytes;
 
 use super::leader::append_entry_of;
 use super::snapshot::{InlineSnapshot, Origin};
-use super::{Context, Incarnation, LostState, Members, Position, Raft, State, lend, view};
+use super::{
+    Context, Incarnation, LostState, Mandate, Members, Position, Raft, Rescue, State, lend, view,
+};
 use crate::command::Report;
 use crate::event::Damage;
 use crate::ids::{Index, Term};
-use crate::recovery::{Company, Phase};
+use crate::recovery::Company;
 use crate::wire::{AppendEntryBuilder, EntryKind, PeerState};
 
 impl Raft {
@@ -30,7 +32,7 @@ impl Raft {
 
     /// Whether this follower has no member to recover from.
     pub(super) fn is_sole_member(&self) -> bool {
-        self.company == Company::Nobody
+        self.mandate.company == Company::Nobody
             && matches!(self.state, State::Follower(_))
             && self.leader().is_none()
     }
@@ -40,7 +42,7 @@ impl Raft {
         self.is_sole_member()
             && self.recovery.tail().is_none()
             && !self.receiving_snapshot()
-            && (self.phase.is_salvaging()
+            && (self.mandate.is_salvaging()
                 || self.recovery.lacks_records() && self.term() > Term::ZERO && self.is_alone())
     }
 
@@ -108,14 +110,8 @@ impl Raft {
     }
 
     /// Makes this fenced member the survivor of a rescue.
-    pub(crate) fn begin_rescue(
-        &mut self,
-        context: &mut Context<'_>,
-        incarnation: Incarnation,
-        is_lossless: bool,
-    ) {
+    pub(crate) fn begin_rescue(&mut self, context: &mut Context<'_>, incarnation: Incarnation) {
         let (term, last) = (incarnation.first_term(), self.recovery.stored_end(&self.log).index);
-        self.phase.salvage(is_lossless);
         context.out.report(self.group, Report::Rescued { term, last });
         self.terms.adopt(context.out, term);
     }
@@ -125,17 +121,20 @@ impl Raft {
         self.terms.is_durable()
     }
 
-    /// Gives up the lost records, and appends the state machine's `entry`, if any.
-    pub(crate) fn accept_loss(&mut self, context: &mut Context<'_>, entry: Option<Bytes>) {
+    /// Gives up the lost records, and appends the state machine's `entry`, if any. A survivor becomes the
+    /// only member.
+    pub(crate) fn accept_loss(
+        &mut self,
+        context: &mut Context<'_>,
+        entry: Option<Bytes>,
+        is_survivor: bool,
+    ) {
         let alone = PeerState { cluster_size: 1, peers: vec![self.me], domain: Default::default() };
         let alone = alone.to_bytes();
         let mut entries = vec![];
         // A log that has lost its incarnation's first snapshot must be renumbered again.
-        let renumbers = self.phase.is_salvaging()
-            || Incarnation::of(self.log.last().term) < Incarnation::of(self.term());
-        if self.phase.is_salvaging() {
-            self.phase.renumber();
-        }
+        let renumbers =
+            is_survivor || Incarnation::of(self.log.last().term) < Incarnation::of(self.term());
         entries.extend(renumbers.then(|| (EntryKind::PeerState, &alone[..])));
         entries.extend(entry.as_deref().map(|entry| (EntryKind::Normal, entry)));
         if !entries.is_empty() {
@@ -159,8 +158,8 @@ impl Raft {
     /// The first index of the last record's incarnation, if the log ends before it.
     fn unreached_first_index(&self) -> Option<Index> {
         let is_known = self.recovery.tail().is_none_or(|tail| !tail.is_term_assumed());
-        let last =
-            (self.policy.takes_census && is_known).then(|| self.recovery.stored_end(&self.log))?;
+        let last = (self.mandate.policy.takes_census && is_known)
+            .then(|| self.recovery.stored_end(&self.log))?;
         Some(Incarnation::of(last.term).first_index()).filter(|first| last.index < *first)
     }
 
@@ -168,14 +167,16 @@ impl Raft {
     /// one, any loss needs a new census: another replica may have a corrupt record, and lost records may
     /// have completed the rescue and added members.
     pub(crate) fn is_survivor(&self) -> bool {
-        let may_resume =
-            self.is_intact() || self.phase == Phase::Renumbering && self.recovery.tail().is_none();
-        self.phase.is_salvaging() || may_resume && self.unreached_first_index().is_some()
+        let may_resume = self.is_intact()
+            || self.mandate.rescue == Some(Rescue::Renumbering) && self.recovery.tail().is_none();
+        self.mandate.is_salvaging() || may_resume && self.unreached_first_index().is_some()
     }
 
-    /// Sets whether this member must not campaign, because a rescue may have superseded it.
-    pub(crate) fn await_census(&mut self, context: &mut Context<'_>, waits: bool) {
-        let has_waited = core::mem::replace(&mut self.awaits_census, waits);
+    /// Takes what the group's recovery allows this member.
+    #[inline(always)]
+    pub(crate) fn permit(&mut self, context: &mut Context<'_>, mandate: Mandate) {
+        let waits = mandate.awaits_census;
+        let has_waited = core::mem::replace(&mut self.mandate, mandate).awaits_census;
         if waits && matches!(self.state, State::Candidate(_)) {
             self.become_follower(context, None);
         } else if has_waited && !waits {
@@ -185,7 +186,7 @@ impl Raft {
 
     /// Whether a rescue, or the question of one, keeps this member from campaigning.
     pub(super) fn is_held_back(&self) -> bool {
-        self.awaits_census || self.is_renumbering()
+        self.mandate.awaits_census || self.is_renumbering()
     }
 
     /// Whether this configured member has the whole log since a rescue, and no record has added it.

@@ -268,7 +268,7 @@ impl Raft {
         let base = Position { index: first.previous(), term: covered.term };
         let joins = first <= covered.index.next();
         // The store takes the place of a lost snapshot, and the log may have messages that it lacks.
-        let keeps_log = self.policy.takes_census
+        let keeps_log = self.mandate.policy.takes_census
             && self.barrier.has_separate_store()
             && self.snapshots.covered().is_none()
             && !joins
@@ -277,7 +277,7 @@ impl Raft {
             if !joins && !keeps_log || base.index == covered.index { covered } else { base };
         self.log = Log::new(self.group, known, cache);
         startup.last = last;
-        if unreadable.is_some() && self.policy.takes_census {
+        if unreadable.is_some() && self.mandate.policy.takes_census {
             // No leader may send a snapshot that replaces the corrupt file.
             self.corrupt_through = Some(Index::new(1));
         }
@@ -406,7 +406,7 @@ impl Raft {
         }
         let Startup { last, machine, skips_covered, .. } = *startup;
         let covered = self.snapshots.covered().unwrap_or_default();
-        if self.policy.takes_census && self.log.last().index < covered.index {
+        if self.mandate.policy.takes_census && self.log.last().index < covered.index {
             startup.skips_covered = true;
             self.log = Log::new(self.group, covered, context.limits.log_cache.get());
             let (next, bytes) = (covered.index.next(), context.limits.load);
@@ -423,13 +423,13 @@ impl Raft {
         }
         let after_snapshot = self.snapshots.covered().is_none_or(|it| self.log.contains(it));
         let needs_leader =
-            !self.is_intact() && !self.others().is_empty() && !self.policy.takes_census;
+            !self.is_intact() && !self.others().is_empty() && !self.mandate.policy.takes_census;
         if !context.pace.options.repair_logs || !after_snapshot || needs_leader {
             return self.end_log_at_damage(context, damage);
         }
         self.recovery.begin_log_repair(lend!(self, context), damage, last, machine);
         self.read_tail(context);
-        let checks = self.policy.takes_census && machine.applied > self.log.last().index;
+        let checks = self.mandate.policy.takes_census && machine.applied > self.log.last().index;
         if let Some(tail) = self.recovery.tail_mut().filter(|_| checks) {
             tail.check(lend!(self, context), machine.applied.next());
         }
@@ -476,7 +476,7 @@ impl Raft {
         let report = Report::Opened { covered, last: self.log.last().index };
         context.out.report(self.group, report);
         self.leader_seen = context.now;
-        if self.policy.takes_census {
+        if self.mandate.policy.takes_census {
             self.sightings.doubt_until(context.now + context.timers.heartbeat / 4);
         }
         self.subjects.subscribe(self.group, context.out);

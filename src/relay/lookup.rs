@@ -11,6 +11,7 @@ use crate::groups::{Groups, machines};
 use crate::ids::{GroupId, GroupName, PeerId};
 use crate::machine::ACCOUNT;
 use crate::raft::Members;
+use crate::replica::Member;
 use crate::wire::{ApiError, ClientInfo, RaftGroup};
 
 /// A replica on this node: in the shard, or the meta group's.
@@ -25,7 +26,9 @@ pub(crate) struct Replica<'a> {
 
 fn replica(groups: &Groups, id: GroupId) -> Option<Replica<'_>> {
     let (name, members, is_ready, leader) = match groups.group_at(id) {
-        Some(it @ Group { raft, .. }) => (raft.name(), raft.members(), is_ready(it), raft.leader()),
+        Some(it @ Group { member: Member { raft, .. }, .. }) => {
+            (raft.name(), raft.members(), is_ready(it), raft.leader())
+        }
         None => {
             let it = groups.view.meta.as_ref().filter(|meta| meta.id == id)?;
             (&it.name, &it.presence.members, it.leading.is_some(), it.presence.leader)

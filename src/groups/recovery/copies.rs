@@ -54,7 +54,7 @@ impl Copies {
 
     /// Gives an assigned stream its best copy. A configured group cannot be closed for the exchange.
     pub(super) fn offer_to(&self, group: &mut Group) {
-        let copies = self.by_group.get(group.raft.name()).into_iter().flatten();
+        let copies = self.by_group.get(group.member.raft.name()).into_iter().flatten();
         let best = copies.filter(|it| !it.is_unassigned()).max_by_key(|it| it.last);
         group.copy = best.filter(|_| group.wanted.is_some()).cloned().map(Box::new);
     }
@@ -82,7 +82,7 @@ impl Copies {
 
     /// Notes the result of a group's step.
     pub(in crate::groups) fn follow(&mut self, group: &Group) {
-        if group.raft.phase == Phase::Reinstating {
+        if group.member.phase() == Phase::Reinstating {
             self.due.insert(group.id);
         }
     }
@@ -90,9 +90,9 @@ impl Copies {
     /// Exchanges the replicas that have decided so for their copies.
     pub(in crate::groups) fn reinstate(groups: &mut Groups) {
         while let Some(id) = groups.copies.due.pop_first() {
-            if let Some(Group { copy: Some(copy), census: Some(census), .. }) = groups.slots.get(id)
+            if let Some(Group { copy: Some(copy), member, .. }) = groups.slots.get(id)
+                && let Some(incarnation) = member.newest_incarnation()
             {
-                let incarnation = census.newest_incarnation();
                 Superseded::set_aside(groups, id, incarnation, Some((**copy).clone()));
             }
         }

@@ -19,12 +19,12 @@ use crate::wire::control::Revision;
 /// Cuts the messages after a sequence from a mirror that this node leads. Returns false if that must wait.
 pub(crate) fn cut_mirror(groups: &mut Groups, id: GroupId, after: Sequence) -> bool {
     let is_ready = |group: &&Group| {
-        let raft = &group.raft;
+        let raft = &group.member.raft;
         // A record that the store has not applied would bring the later messages back.
         let is_idle = raft.queued_bytes() == 0 && group.applied() == raft.last_index();
         group.leading.is_some()
             && is_idle
-            && raft.policy.takes_census
+            && group.member.takes_census()
             && groups.pace.fitness.have_revision(raft.others(), Revision::TRAILS)
     };
     let Some(mirror) = groups.group_at(id).filter(is_ready).and_then(Group::stream) else {
@@ -41,7 +41,7 @@ pub(crate) fn cut_mirror(groups: &mut Groups, id: GroupId, after: Sequence) -> b
         // The marks of a declared restore lead to a new incarnation, also after a crash.
         let marks = [Impairment::FORKED, Impairment::DECLARED];
         let [forked, declared] = marks.map(|mark| Damage::of_replica(mark, what.as_str()));
-        group.raft.fence(context, LostState::Everything, vec![forked, declared]);
+        group.member.raft.fence(context, LostState::Everything, vec![forked, declared]);
     });
     Superseded::cut(groups, id, after);
     true

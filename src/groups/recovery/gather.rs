@@ -1,97 +1,104 @@
-//! Gathers the facts on which recovery decides. Nothing here changes a group.
+//! Turns a group's state machine and assignment into the values that its member takes.
 
-use super::{Census, rejoins};
-use crate::event::{Impairment, Opened};
+use crate::event::{AsideCopy, Opened};
 use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
-use crate::ids::{Index, PeerId};
+use crate::groups::info_requests::PendingInfoRequests;
+use crate::groups::resizing::ResizeTarget;
+use crate::groups::routing::Routing;
 use crate::internal::cluster_facts::ClusterFacts;
-use crate::limits::Timers;
-use crate::raft::Health;
-use crate::recovery::alone::{Remains, Store};
-use crate::recovery::facts::{Assignment, Disk, Vacancy};
-use crate::recovery::{Facts, Incarnation, Kind};
-use crate::time::{Duration, Time};
+use crate::recovery::Facts;
+use crate::recovery::alone::Store;
+use crate::recovery::facts::{Assignment, Vacancy};
+use crate::replica::{Machine, Member, StreamView, Surroundings};
+use crate::time::Duration;
 use crate::wire::StorageType;
-use crate::wire::control::recovery::{Condition, LogPoint, Messages, Provenance, Replica};
 
 /// The difference between two clocks that count as synchronized.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
 
-/// Each step of a group calls this. Inlining leaves only the facts that the caller reads.
+/// Each step of a group calls this. Inlining leaves only the values that the caller reads.
 #[inline(always)]
-pub(crate) fn facts<'a>(group: &'a Group, cluster: &'a ClusterFacts) -> Facts<'a> {
-    let raft = &group.raft;
-    let stream = group.stream();
-    let kind = match group.machine {
-        StateMachine::Stream(_) => Kind::Stream,
-        StateMachine::Consumer(_) => Kind::Consumer,
-        StateMachine::Meta(_) => Kind::Meta,
-        StateMachine::Plain(_) => Kind::Plain,
+fn gather<'a>(
+    machine: &StateMachine,
+    wanted: Option<&'a ResizeTarget>,
+    info: &PendingInfoRequests,
+    routing: &Routing,
+    copy: Option<&'a AsideCopy>,
+) -> Surroundings<'a> {
+    let mut update = None;
+    let (machine, is_in_service) = match machine {
+        StateMachine::Stream(stream) => {
+            update = Some(stream.updates().desired);
+            let view = StreamView {
+                position: stream.position(),
+                holdings: stream.holdings(),
+                update: stream.updates().logged,
+            };
+            let serves =
+                stream.no_space().is_none() && !stream.is_catching_up() && stream.is_open();
+            (Machine::Stream(view), serves)
+        }
+        StateMachine::Consumer(_) => (Machine::Consumer, true),
+        StateMachine::Meta(meta) => (Machine::Meta, meta.was_current()),
+        StateMachine::Plain(plain) => {
+            (Machine::Plain { recovered: plain.recovered, has_state: plain.has_state }, true)
+        }
     };
-    let disk = Disk {
-        is_opening: raft.is_opening(),
-        is_halted: raft.stands_aside(),
-        has_applied: matches!(&group.machine, StateMachine::Plain(it) if it.has_state),
-        is_intact: raft.is_intact(),
-        is_forked: raft.recovery().is_forked(),
-        went_back: raft.recovery().went_back(),
-        is_bypassed: group.divergence.as_ref().is_some_and(|parted| parted.is_bypassed()),
-        is_declared: raft.recovery().is_declared(),
-        is_expendable: raft.recovery().is_expendable(),
-        has_new_writes: raft.log().writes().has_new(),
-        is_member: raft.members().contains(&raft.me()),
-        owes_review: group.reviewed < cluster.last_rollback(),
-        is_corrupt: raft.corrupt_through.is_some(),
-        term: raft.term(),
-        is_compacted: raft.log().base().index > Index::ZERO,
-        last_index: raft.last_index(),
-        has_records: raft.recovery().stored_end(raft.log()).index > Index::ZERO
-            || stream.is_some_and(|it| it.position().index > Index::ZERO),
-        is_alone: raft.is_alone(),
-        others: raft.others(),
-        others_ever: raft.others_ever(),
-        is_survivor: raft.is_survivor(),
-        is_leaving_incarnation: raft.phase.is_salvaging() && !raft.has_durable_term(),
-        update: stream.map_or(0, |it| it.updates().logged),
-    };
-    let assignment = group.wanted.as_ref().map(|wanted| Assignment {
+    let assignment = wanted.map(|wanted| Assignment {
         servers: &wanted.assigned,
         target: &wanted.members,
         incarnation: wanted.incarnation(),
         led: wanted.led,
-        update: stream.map(|it| it.updates().desired),
+        update,
     });
-    Facts {
-        me: raft.me(),
-        kind,
-        policy: raft.policy,
-        disk,
+    Surroundings {
+        machine,
+        is_in_service,
         assignment,
-        is_configured_alone: group.configured_alone,
-        is_counted_alone: group.census.as_deref().is_some_and(Census::is_alone),
-        awaits_census: raft.awaits_census,
-        cluster,
+        opened: info.opened,
+        had_leader: info.had_leader,
+        is_learner: routing.announce_at.is_some(),
+        copy,
     }
 }
 
-pub(super) fn remains(group: &Group) -> Remains {
-    let raft = &group.raft;
-    match &group.machine {
-        StateMachine::Stream(stream) => Remains::Stream(Store {
-            is_idle: stream.is_current() && !stream.is_applying(),
-            applied: stream.applied(),
-            begun: stream.begun(),
-            handed: raft.handed().index,
-            awaits_snapshot: raft.restore_pending(),
-            is_in_files: stream.config().storage == StorageType::File,
-            has_batches: stream.config().allow_atomic,
-            is_outlived: group.is_outlived,
-        }),
-        StateMachine::Consumer(_) => Remains::Consumer,
-        StateMachine::Meta(_) => Remains::Meta { lost_only_end: raft.lost_only_log_end },
-        StateMachine::Plain(plain) => Remains::Plain { applied: plain.recovered },
-    }
+#[inline(always)]
+pub(in crate::groups) fn surroundings(group: &Group) -> Surroundings<'_> {
+    gather(
+        &group.machine,
+        group.wanted.as_ref(),
+        &group.info,
+        &group.routing,
+        group.copy.as_deref(),
+    )
+}
+
+/// A group's member, and what it must be shown.
+#[inline(always)]
+pub(in crate::groups) fn lend(group: &mut Group) -> (&mut Member, Surroundings<'_>) {
+    let Group { member, machine, wanted, info, routing, copy, .. } = group;
+    (member, gather(machine, wanted.as_ref(), info, routing, copy.as_deref()))
+}
+
+#[inline(always)]
+pub(crate) fn facts<'a>(group: &'a Group, cluster: &'a ClusterFacts) -> Facts<'a> {
+    group.member.facts(&surroundings(group), cluster)
+}
+
+/// The state of a stream's store.
+pub(super) fn store(group: &Group) -> Option<Store> {
+    let (stream, raft) = (group.stream()?, &group.member.raft);
+    Some(Store {
+        is_idle: stream.is_current() && !stream.is_applying(),
+        applied: stream.applied(),
+        begun: stream.begun(),
+        handed: raft.handed().index,
+        awaits_snapshot: raft.restore_pending(),
+        is_in_files: stream.config().storage == StorageType::File,
+        has_batches: stream.config().allow_atomic,
+        is_outlived: group.member.is_outlived,
+    })
 }
 
 pub(super) fn vacancy(groups: &Groups, group: &Group, disk: &Opened) -> Vacancy {
@@ -102,7 +109,7 @@ pub(super) fn vacancy(groups: &Groups, group: &Group, disk: &Opened) -> Vacancy 
     let this_run = groups.started.and_then(by_peers)..=by_peers(groups.now + CLOCK_TOLERANCE);
     let meta = groups.view.meta.as_ref();
     Vacancy {
-        is_new_to_disk: group.raft.is_new_to(disk),
+        is_new_to_disk: group.member.raft.is_new_to(disk),
         was_replicated: group.wanted.as_ref().is_some_and(|it| it.was_replicated()),
         is_of_this_run: this_run.contains(&group.info.created())
             && !groups.superseded.has_replaced_meta,
@@ -114,102 +121,5 @@ pub(super) fn vacancy(groups: &Groups, group: &Group, disk: &Opened) -> Vacancy 
         is_from_backup: group.stream().is_some_and(|it| it.config().restore_id().is_some()),
         was_meta_impaired: meta.is_some_and(|it| it.was_impaired),
         is_meta_replicated: meta.is_some_and(|it| !it.others.is_empty()),
-    }
-}
-
-/// Whether the group may need this replica, as opposed to that of a removed server.
-pub(super) fn takes_part(group: &Group) -> bool {
-    let is_assigned =
-        group.wanted.as_ref().is_some_and(|it| it.assigned.contains(&group.raft.me()));
-    is_assigned
-        || group.raft.may_be_elected()
-        || (rejoins(group) || group.routing.announce_at.is_some())
-            && group.raft.last_index() > Index::ZERO
-}
-
-/// The state of a local replica.
-pub(super) fn describe(group: &Group) -> Replica {
-    let mut replica = Replica {
-        takes_part: takes_part(group),
-        is_outlived: group.is_outlived,
-        ..group.raft.describe()
-    };
-    match &group.machine {
-        StateMachine::Stream(stream) => {
-            replica.stream = stream.holdings();
-            if replica.stream.is_none() && replica.exists() {
-                replica.condition = Condition::Busy;
-            }
-            let applied = stream.position();
-            replica.gap.take_if(|gap| *gap <= applied.index);
-            replica.commit = replica.commit.max(applied.index);
-            if applied.index > replica.last_index {
-                (replica.last_term, replica.last_index) = (applied.term, applied.index);
-            }
-        }
-        StateMachine::Plain(plain) => {
-            // The state machine does not know the term of its last record.
-            if Incarnation::of_index(plain.recovered) == Incarnation::of(replica.term) {
-                replica.gap.take_if(|gap| *gap <= plain.recovered);
-                replica.last_index = replica.last_index.max(plain.recovered);
-            }
-        }
-        StateMachine::Consumer(_) | StateMachine::Meta(_) => {}
-    }
-    if let (Some(copy), Some(own)) = (&group.copy, replica.stream)
-        && replica.exists()
-        && (own.catches_up || !replica.has_records())
-        && copy.last.get() > own.last
-    {
-        replica.condition = Condition::SetAside;
-        replica.stream =
-            Some(Messages { count: copy.messages, last: copy.last.get(), catches_up: true });
-    }
-    // The records that it has lost may have added it.
-    replica.takes_part |=
-        group.wanted.is_none() && !group.raft.is_intact() && replica.has_records();
-    replica.provenance = Some(provenance(group, &replica));
-    replica
-}
-
-/// The state of a local replica, with what it can prove to `recipient`.
-pub(super) fn describe_to(group: &Group, recipient: PeerId, now: Time, timers: &Timers) -> Replica {
-    let mut replica = describe(group);
-    if let Some(past) = &mut replica.provenance {
-        past.has_served = takes_writes(group, now, timers);
-    }
-    if let Some(divergence) = &group.divergence {
-        divergence.state_in(&mut replica, recipient, now);
-    }
-    replica
-}
-
-/// Whether a replica has a live leader, and clients have written to it since it opened.
-pub(super) fn takes_writes(group: &Group, now: Time, timers: &Timers) -> bool {
-    matches!(group.health(now, timers), Health::Healthy | Health::Applying { .. })
-        && group.raft.log().writes().has_new()
-}
-
-fn provenance(group: &Group, replica: &Replica) -> Provenance {
-    let (log, recovery) = (group.raft.log(), group.raft.recovery());
-    let last_write = log.writes().last();
-    // A stream's first leader logs its configuration.
-    let has_no_message = replica.stream.is_some_and(|held| held.last == 0 && !held.catches_up)
-        && group.stream().is_some_and(|stream| stream.position().index >= last_write.index);
-    let written = if replica.last_index > log.last().index {
-        // The later records are unreadable, or only in the state machine.
-        LogPoint { term: replica.last_term, index: replica.last_index }
-    } else if has_no_message {
-        LogPoint::default()
-    } else {
-        last_write.into()
-    };
-    Provenance {
-        written,
-        leads: group.raft.leader() == Some(group.raft.me()),
-        is_restored: recovery.impairment().is_some_and(Impairment::is_of_restore),
-        is_declared: recovery.is_declared(),
-        is_expendable: recovery.is_expendable(),
-        ..Provenance::default()
     }
 }

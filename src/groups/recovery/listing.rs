@@ -4,11 +4,11 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::{Census, Divergence};
 use crate::cluster::assignments::StreamKey;
 use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
 use crate::ids::PeerId;
+use crate::replica::Census;
 use crate::sorted::sort_by;
 use crate::wire::ClientInfo;
 use crate::wire::control::recovery::{
@@ -19,8 +19,13 @@ use crate::wire::control::recovery::{
 pub(super) fn is_meant(only: Option<&str>, group: &Group, name: &str) -> bool {
     only.is_none_or(|only| {
         name.strip_prefix(only).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
-            || group.raft.name().as_str() == only
+            || group.member.raft.name().as_str() == only
     })
+}
+
+/// Whether the group can continue from this replica, which a stream that has left its server cannot.
+pub(super) fn can_be_kept(group: &Group) -> bool {
+    group.wanted.as_ref().is_none_or(|wanted| wanted.assigned.contains(&group.member.raft.me()))
 }
 
 pub(crate) fn server_name(groups: &Groups, peer: &PeerId) -> String {
@@ -34,7 +39,7 @@ pub(super) fn name_of(groups: &Groups, group: &Group) -> String {
         return match &group.machine {
             StateMachine::Meta(_) => ".meta".into(),
             StateMachine::Stream(stream) => stream.config().name.clone(),
-            _ => group.raft.name().to_string(),
+            _ => group.member.raft.name().to_string(),
         };
     };
     assigned_name(key, consumer.map(|(_, name)| name))
@@ -82,7 +87,7 @@ pub(super) fn entry(groups: &Groups, group: &Group, census: &Census, name: Strin
             may_lose.push_str(&format!("; {}", only_on(groups, group, peer, other)));
         }
     }
-    if census.rejoins && !own.is_complete {
+    if group.member.rejoins() && !own.is_complete {
         may_lose.push_str("; `jetwake check` exports the older copy that it has set aside");
     }
     let replica = |peer| {
@@ -98,7 +103,7 @@ pub(super) fn entry(groups: &Groups, group: &Group, census: &Census, name: Strin
     };
     let mut replicas: Vec<_> = servers.iter().map(replica).collect();
     sort_by(&mut replicas, |a, b| a.server.cmp(&b.server));
-    let (raft_group, survivor) = (group.raft.name().to_string(), groups.config.name.clone());
+    let (raft_group, survivor) = (group.member.raft.name().to_string(), groups.config.name.clone());
     StuckGroup { name, raft_group, kind: kind.into(), survivor, may_lose, replicas, conflict: None }
 }
 
@@ -116,7 +121,7 @@ pub(super) fn conflict_entry(
     let conflict = ListedConflict {
         server: groups.config.name.clone(),
         keep_may_lose: loss_of(&leader),
-        unassigned: !Divergence::can_be_kept(group),
+        unassigned: !can_be_kept(group),
     };
     StuckGroup {
         survivor: server_name(groups, &leader),

@@ -9,8 +9,8 @@ use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::listing::{conflict_entry, entry, is_meant, name_of};
-use super::{Copies, Divergence};
+use super::listing::{can_be_kept, conflict_entry, entry, is_meant, name_of};
+use super::{Copies, surroundings};
 use crate::exchange::{Choice, Listing};
 use crate::groups::Groups;
 use crate::groups::group::Group;
@@ -75,35 +75,37 @@ impl Tickets {
             if !is_meant && group.meta().is_none() {
                 continue;
             }
-            if group.raft.stands_aside() {
+            if group.member.raft.stands_aside() {
                 let server = groups.config.name.clone();
                 let reason = group.status().aside.unwrap_or_default();
                 list.halted.push(HaltedReplica { server, name, reason });
                 list.halted.truncate(MAX_LISTED);
                 continue;
             }
-            let Some(census) = &group.census else {
+            let Some(census) = group.member.census() else {
                 let health = groups.health(group.id, groups.now);
                 let is_failing =
                     matches!(health, Some(Health::LeaderSilent { .. } | Health::NoQuorum { .. }));
                 list.undecided += u64::from(is_failing);
                 continue;
             };
-            if let Some(leader) = Divergence::conflict(group) {
+            if let Some(leader) = group.member.conflict() {
                 if is_meant {
                     listed.conflicts.push(group.id);
                     push(list, || conflict_entry(groups, group, census, name, leader));
                 }
                 continue;
             }
-            match super::survivor(group) {
+            match group.member.survivor() {
                 None => {
                     list.undecided += u64::from(
-                        group.raft.leader().is_none() && super::takes_part(group) || census.rejoins,
+                        group.member.raft.leader().is_none()
+                            && group.member.takes_part(&surroundings(group))
+                            || group.member.rejoins(),
                     )
                 }
                 Some(survivor) if survivor != groups.me => {
-                    list.waiting += u64::from(super::takes_part(group));
+                    list.waiting += u64::from(group.member.takes_part(&surroundings(group)));
                     listed.others.push(group.id);
                 }
                 Some(_) => {
@@ -157,7 +159,7 @@ impl Tickets {
         };
         if is_rescued && groups.now < until {
             for id in groups.select(is_covered) {
-                groups.with(id, |group, context| super::census(group, context).consent(context));
+                groups.with(id, |group, context| group.member.consent(context));
             }
         }
     }
@@ -168,15 +170,15 @@ impl Listed {
     fn confirm(&self, groups: &mut Groups) -> bool {
         for &id in &self.survivors {
             groups.with(id, |group, context| {
-                if super::survivor(group).is_some() {
-                    super::census(group, context).consent(context);
+                if group.member.survivor().is_some() {
+                    group.member.consent(context);
                 }
             });
         }
         for &id in &self.conflicts {
             groups.with(id, |group, context| {
-                if Divergence::conflict(group).is_some() {
-                    Divergence::give_up(group, context);
+                if group.member.conflict().is_some() {
+                    group.member.give_up(context);
                 }
             });
         }
@@ -188,12 +190,12 @@ impl Listed {
         let mut has_survivor = false;
         for &id in self.survivors.iter().chain(&self.others).chain(&self.conflicts) {
             groups.with(id, |group, context| {
-                let waits = super::survivor(group).or(Divergence::conflict(group)).is_some();
+                let waits = group.member.survivor().or(group.member.conflict()).is_some();
                 if waits
-                    && Divergence::can_be_kept(group)
-                    && super::describe(group).last_index > Index::ZERO
+                    && can_be_kept(group)
+                    && group.member.describe(&surroundings(group)).last_index > Index::ZERO
                 {
-                    super::census(group, context).choose(context);
+                    group.member.choose(context);
                     has_survivor = true;
                 }
             });

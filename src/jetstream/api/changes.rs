@@ -166,7 +166,7 @@ impl Api {
         let Some(mut changes) = self.unreported.changes.remove(name) else { return };
         let Some(group) = groups.group_at(id) else { return };
         let serving = parts.link.is_serving(group);
-        let follows = group.raft.leader().is_some_and(|leader| leader != groups.me);
+        let follows = group.member.raft.leader().is_some_and(|leader| leader != groups.me);
         // An update is complete once its limits have taken effect.
         let updating = matches!(&group.machine, StateMachine::Stream(stream)
             if serving && stream.logged_config() != Some(stream.config()));

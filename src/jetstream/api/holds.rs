@@ -84,9 +84,9 @@ impl Holds {
                 }
                 None => self.withdraw(&mut groups.out, id, true),
                 Some(_) if self.announced.contains_key(&id) => {}
-                Some(group) if can_hold(groups, group.raft.others()) => {
+                Some(group) if can_hold(groups, group.member.raft.others()) => {
                     let (name, subjects) =
-                        (group.raft.name().as_str().into(), subjects(&groups.out, group));
+                        (group.member.raft.name().as_str().into(), subjects(&groups.out, group));
                     self.hold(&mut groups.out, id, name, subjects);
                     groups.with(id, |group, _| {
                         group.succession.iter_mut().for_each(|it| it.is_held = true)

@@ -95,7 +95,7 @@ impl Api {
 pub(crate) fn hand_over_group(group: &mut Group, context: &mut Context<'_>, to: PeerId) {
     if group.succession.is_none()
         && group.has(to)
-        && group.raft.keeps_up(context, to)
+        && group.member.raft.keeps_up(context, to)
         && context.pace.fitness.is_responsive(to)
     {
         Succession::begin(group, context, Goal::Transfer(to));
@@ -113,7 +113,8 @@ pub(crate) fn inquire(groups: &Groups, link: &Link, inquiry: ChangeInquiry) -> F
         return Findings { is_bound, leader, ask: None };
     };
     let replica = groups.out.subscriber(&subject).and_then(|id| groups.group_at(id));
-    let leader = replica.filter(|group| group.has(groups.me)).map(|group| group.raft.leader());
+    let leader =
+        replica.filter(|group| group.has(groups.me)).map(|group| group.member.raft.leader());
     Findings { is_bound, leader: leader.flatten(), ask: leader.is_none().then_some(subject) }
 }
 
@@ -136,8 +137,12 @@ pub(super) fn serve_step_down(
 ) -> Result<(), ApiError> {
     let StepDown { placement } = read_optional(&message.payload, &groups.config.limits)?;
     let of_meta = groups.view.meta.as_ref().filter(|meta| meta.id == id).map(|meta| &meta.others);
-    let others =
-        groups.group_at(id).map(|it| it.raft.others()).or(of_meta).cloned().unwrap_or_default();
+    let others = groups
+        .group_at(id)
+        .map(|it| it.member.raft.others())
+        .or(of_meta)
+        .cloned()
+        .unwrap_or_default();
     // A single replica has nobody to step down for.
     if !others.is_empty() {
         let to = placement.map(|placement| successor(groups, &others, &placement)).transpose()?;

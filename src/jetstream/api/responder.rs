@@ -246,9 +246,10 @@ fn member_responder(
     }
 
     // After a restart, only a leader can tell whether the last records were acknowledged.
-    let informs = informs && (group.info.had_leader || group.applied() >= group.raft.last_index());
+    let informs =
+        informs && (group.info.had_leader || group.applied() >= group.member.raft.last_index());
     // A replica that has lost its data would report an empty stream.
-    let informs = informs && group.raft.is_intact();
+    let informs = informs && group.member.raft.is_intact();
     let informs = informs && group.stream().is_none_or(|stream| stream.is_open());
     follower_responder(groups, &group.presence(), arrived, informs.then_some(group.id))
 }
@@ -347,7 +348,7 @@ fn cluster_responder(groups: &Groups, link: &Link, arrived: Time) -> Responder {
             false => Responder::Other,
         };
     }
-    let leader = |name| groups.group_at(*link.configured.get(name)?)?.raft.leader();
+    let leader = |name| groups.group_at(*link.configured.get(name)?)?.member.raft.leader();
     let streams = link.configured_streams().iter().enumerate();
     match streams.filter_map(|(index, stream)| Some((index, leader(&stream.name)?))).next() {
         Some((_, leader)) if leader != groups.me => Responder::Other,

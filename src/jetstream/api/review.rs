@@ -44,7 +44,7 @@ impl Api {
     /// subscribed and committed the starting position, before the first delivery.
     pub(crate) fn consumer_serving(&mut self, groups: &mut Groups, parts: &mut Parts, id: GroupId) {
         let Some(group) = groups.group_at(id) else { return };
-        let (name, leading) = (String::from(group.raft.name().as_str()), group.leading);
+        let (name, leading) = (String::from(group.member.raft.name().as_str()), group.leading);
         parts.link.serving.insert(id, leading.unwrap_or_default());
         release(&mut groups.out, &name);
         self.report_changes(groups, parts, id, &name);
@@ -92,12 +92,12 @@ impl Api {
             return true;
         };
         if last.name.is_empty() {
-            last.name = group.raft.name().as_str().into();
+            last.name = group.member.raft.name().as_str().into();
         }
-        let (leading, leader) = (group.leading, group.raft.leader());
+        let (leading, leader) = (group.leading, group.member.raft.leader());
         let elected = leading.is_some() && leading != last.leading;
         let (changed, replicated) =
-            (elected || leader != last.leader, !group.raft.others().is_empty());
+            (elected || leader != last.leader, !group.member.raft.others().is_empty());
         if last.leading.is_some() && leading != last.leading {
             parts.link.end_fast_batches(id);
         }
@@ -152,11 +152,12 @@ fn review_stream(
     let current = || match group.health(groups.now, groups.timers_of(group)) {
         Health::Healthy => group.has(groups.me),
         Health::Applying { .. } | Health::NoSpace(_) => last.direct_gets,
-        _ => last.direct_gets && group.raft.expects_successor && group.has(groups.me),
+        _ => last.direct_gets && group.member.raft.expects_successor && group.has(groups.me),
     };
     let fitness = &groups.pace.fitness;
-    let current =
-        || !(fitness.avoids_reads() && fitness.yields_to_any(group.raft.others())) && current();
+    let current = || {
+        !(fitness.avoids_reads() && fitness.yields_to_any(group.member.raft.others())) && current()
+    };
     let direct_gets = offered && config.allow_direct && (group.leading.is_some() || current());
     let serves_origin = offered && config.mirror_direct && stream.origins.caught_up;
     let serves_origin =

@@ -131,6 +131,6 @@ pub(super) fn install_consumer_state(
             buffer.extend_from_slice(state);
         };
         // The request is repeated if the group has no room.
-        let _ = group.raft.propose(context, EntryKind::Normal, 1 + state.len(), encode);
+        let _ = group.member.raft.propose(context, EntryKind::Normal, 1 + state.len(), encode);
     });
 }

@@ -471,8 +471,10 @@ impl Restore {
             while let Some(message) = self.ready.front() {
                 result = match (stream.publisher(), message) {
                     (None, _) => Err(NotCopied::Busy),
-                    (Some(mut it), Some(message)) => it.copy(context, &mut group.raft, message),
-                    (Some(mut it), None) => it.copy_gap(context, &mut group.raft, self.last),
+                    (Some(mut it), Some(message)) => {
+                        it.copy(context, &mut group.member.raft, message)
+                    }
+                    (Some(mut it), None) => it.copy_gap(context, &mut group.member.raft, self.last),
                 };
                 if result.is_err() {
                     break;

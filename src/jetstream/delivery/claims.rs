@@ -98,8 +98,8 @@ impl Claims {
             stays
         });
         let applied = claim.awaits.take_if(|(end, _)| {
-            if !group.raft.is_opening() {
-                *end = group.raft.last_index().min(*end);
+            if !group.member.raft.is_opening() {
+                *end = group.member.raft.last_index().min(*end);
             }
             *end <= group.applied()
         });

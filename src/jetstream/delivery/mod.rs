@@ -61,6 +61,7 @@ use crate::groups::succession::Stage;
 use crate::groups::timers::Timers;
 use crate::ids::GroupId;
 use crate::internal::client_link::Route;
+use crate::replica::Member;
 use crate::sorted::{SortedMap, SortedSet};
 use crate::stream::Reader;
 use crate::time::Time;
@@ -134,13 +135,13 @@ impl Group {
         let StateMachine::Stream(stream) = &self.machine else { return None };
         // A follower learns of a commit after the publisher may have.
         let required = match stream_with_publishes(self) {
-            Some(_) if self.raft.queued_bytes() > 0 => self.raft.last_index().next(),
+            Some(_) if self.member.raft.queued_bytes() > 0 => self.member.raft.last_index().next(),
             None if self.leading.is_some() => self.applied(),
-            _ => self.raft.last_index(),
+            _ => self.member.raft.last_index(),
         };
         let is_applying = stream.is_applying();
         let applied = if is_applying { stream.applied() } else { self.applied() };
-        let (index, raft) = (stream.index(), &self.raft);
+        let (index, raft) = (stream.index(), &self.member.raft);
         let source = Source { id: self.id, stream, index, raft, applied, required, is_applying };
         (stream.is_current() && !crate::groups::recovery::is_withheld(self)).then_some(source)
     }
@@ -502,7 +503,12 @@ impl Delivery {
         groups.with_consumer(id, dispatcher.stream, |group, stream, context| {
             let is_draining =
                 group.succession.as_ref().is_some_and(|it| it.is_held && it.stage > Stage::Holding);
-            let Group { machine: StateMachine::Consumer(consumer), raft, leading, .. } = group
+            let Group {
+                machine: StateMachine::Consumer(consumer),
+                member: Member { raft, .. },
+                leading,
+                ..
+            } = group
             else {
                 return None;
             };

@@ -46,7 +46,9 @@ impl Delivery {
             Task::ReadStream => {
                 let mut read = None;
                 if let Some(stream) = dispatcher.stream {
-                    groups.with(stream, |group, cx| read = group.raft.begin_replica_read(cx).ok());
+                    groups.with(stream, |group, cx| {
+                        read = group.member.raft.begin_replica_read(cx).ok()
+                    });
                 }
                 if let Some(dispatcher) = self.dispatchers.get_mut(&id) {
                     dispatcher.rewind.read = read;
@@ -111,7 +113,9 @@ impl Delivery {
                     groups.with(id, |group, _| Succession::reach(group, Stage::Drained));
                 }
             }
-            Task::StepDown => groups.with(id, |group, cx| _ = group.raft.step_down(cx, None)),
+            Task::StepDown => {
+                groups.with(id, |group, cx| _ = group.member.raft.step_down(cx, None))
+            }
         }
         false
     }
@@ -140,7 +144,7 @@ impl Delivery {
             if let (StateMachine::Stream(stream), Some(_)) = (&mut group.machine, group.leading) {
                 let Some(mut publisher) = stream.publisher() else { return };
                 publisher.replaced = replaced;
-                outcome = publisher.store_letters((cx, &mut group.raft), names, offer);
+                outcome = publisher.store_letters((cx, &mut group.member.raft), names, offer);
             }
         });
         let Some((receipt, refusal)) = outcome else { return false };

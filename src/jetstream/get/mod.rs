@@ -226,15 +226,15 @@ pub(super) fn is_linearizable(groups: &Groups, link: &Link, stream: &str) -> boo
 }
 
 fn expects_successor(groups: &Groups, id: GroupId) -> bool {
-    groups.group_at(id).is_some_and(|group| group.raft.expects_successor)
+    groups.group_at(id).is_some_and(|group| group.member.raft.expects_successor)
 }
 
 impl Group {
     /// The record that a follower applies before it serves a get that arrives now: the last in its
     /// log, whose publisher the leader may already have acknowledged.
     fn readable_after(&self) -> Index {
-        match self.leading.is_none() && self.raft.leader().is_some() {
-            true => self.raft.status().last.index,
+        match self.leading.is_none() && self.member.raft.leader().is_some() {
+            true => self.member.raft.status().last.index,
             false => Index::ZERO,
         }
     }
@@ -340,7 +340,9 @@ impl Gets {
             if expects_successor(groups, id) {
                 return self.leaderless.entry(id).or_default().push(get);
             }
-            groups.with(id, |group, context| read = group.raft.begin_replica_read(context).ok());
+            groups.with(id, |group, context| {
+                read = group.member.raft.begin_replica_read(context).ok()
+            });
         }
         let Some(read) = read else {
             let end = get.unavailable();
@@ -359,7 +361,8 @@ impl Gets {
         let mut repeated = Vec::new();
         let Some(waiting) = self.unconfirmed.get_mut(&id) else { return };
         while let Some((read, _)) = waiting.front()
-            && let readable = groups.group_at(id).and_then(|it| it.raft.is_readable(*read).ok())
+            && let readable =
+                groups.group_at(id).and_then(|it| it.member.raft.is_readable(*read).ok())
             && let Some((_, get)) = waiting.pop_front_if(|_| readable != Some(false))
         {
             if readable.is_some() {
@@ -453,7 +456,8 @@ impl Gets {
                 .get(get.group)
                 .filter(|group| !crate::groups::recovery::is_withheld(group));
             let awaits = group.and_then(Group::stream).is_some_and(|it| get.awaits_stream(it));
-            let has_leader = |it: &Group| it.raft.leader().is_some() || it.raft.expects_successor;
+            let has_leader =
+                |it: &Group| it.member.raft.leader().is_some() || it.member.raft.expects_successor;
             if group.is_some_and(|it| it.is_applying() || awaits && has_leader(it)) {
                 self.behind.entry(get.group).or_default().push_front((Index::ZERO, get));
                 continue;

@@ -417,7 +417,7 @@ impl Link {
             batch.settled > batch.announced && !batch.ending
         };
         let is_replicated =
-            || groups.group_at(batch.group).is_some_and(|it| !it.raft.others().is_empty());
+            || groups.group_at(batch.group).is_some_and(|it| !it.member.raft.others().is_empty());
         let Some(stream) = groups.stream(batch.group).filter(|_| is_news && is_replicated()) else {
             return;
         };

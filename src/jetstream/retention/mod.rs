@@ -228,11 +228,11 @@ impl Retention {
             return;
         };
         let is_unapplied = |(id, index): &(GroupId, Index)| {
-            let group = groups.group_at(*id).filter(|it| it.raft.leader().is_some());
-            group.is_some_and(|it| it.applied() < it.raft.last_index().min(*index))
+            let group = groups.group_at(*id).filter(|it| it.member.raft.leader().is_some());
+            group.is_some_and(|it| it.applied() < it.member.raft.last_index().min(*index))
         };
         inquiries.begin(|| {
-            let last = |id: &GroupId| Some((*id, groups.group_at(*id)?.raft.last_index()));
+            let last = |id: &GroupId| Some((*id, groups.group_at(*id)?.member.raft.last_index()));
             (
                 (!*is_work_queue).then(|| self.barriers.next()),
                 by_replica.keys().filter_map(last).collect(),

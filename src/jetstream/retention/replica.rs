@@ -276,7 +276,7 @@ impl Retained {
         cluster: &ClusterFacts,
         out: &mut Outbox,
     ) {
-        let was_rescued = || Incarnation::of(group.raft.term()) > Incarnation::default();
+        let was_rescued = || Incarnation::of(group.member.raft.term()) > Incarnation::default();
         if !facts(group, cluster).may_have_lost_consumers(group.info.created()) || was_rescued() {
             if let (Some(_), Some(own)) = (self.kept_through.take(), &mut self.leading) {
                 own.sweep_again = true;
@@ -302,10 +302,10 @@ impl Retained {
             let id = *first.key();
             if let Some((group, consumer)) = groups.group_at(id).zip(groups.consumer(id)) {
                 let has_target = consumer.config().dead_letter_subject().is_some();
-                if group.raft.is_opening() || has_target && group.applied() == Index::ZERO {
+                if group.member.raft.is_opening() || has_target && group.applied() == Index::ZERO {
                     return;
                 }
-                first.insert(group.raft.last_index().min(*first.get()));
+                first.insert(group.member.raft.last_index().min(*first.get()));
                 if group.applied() < *first.get() {
                     return;
                 }

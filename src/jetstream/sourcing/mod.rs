@@ -475,7 +475,7 @@ fn propose_copies(groups: &mut Groups, id: GroupId, copier: &mut Copier) {
     groups.with(id, |group, context| {
         if let StateMachine::Stream(stream) = &mut group.machine {
             for (link, _) in first.iter_mut().chain(later) {
-                link.propose(stream, &mut group.raft, context);
+                link.propose(stream, &mut group.member.raft, context);
             }
         }
     });

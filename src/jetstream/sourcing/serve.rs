@@ -80,9 +80,9 @@ impl Session {
         let Some(group) = groups.group_at(id) else { return };
         let is_past_end =
             group.stream().is_some_and(|own| self.request.committed > own.index().last());
-        let is_asked = self.read.is_some_and(|read| group.raft.is_readable(read).is_ok());
+        let is_asked = self.read.is_some_and(|read| group.member.raft.is_readable(read).is_ok());
         if is_past_end && !is_asked && group.leading.is_some() {
-            groups.with(id, |group, cx| self.read = group.raft.begin_replica_read(cx).ok());
+            groups.with(id, |group, cx| self.read = group.member.raft.begin_replica_read(cx).ok());
         }
     }
 
@@ -386,8 +386,11 @@ fn check_position(
         if request.committed <= index.last() {
             return Ok(());
         }
-        let is_confirmed = read.is_some_and(|read| group.raft.is_readable(read) == Ok(true));
-        if !is_confirmed || group.applied() < group.raft.handed().index || stream.is_applying() {
+        let is_confirmed = read.is_some_and(|read| group.member.raft.is_readable(read) == Ok(true));
+        if !is_confirmed
+            || group.applied() < group.member.raft.handed().index
+            || stream.is_applying()
+        {
             return Err(Objection::Undecided);
         }
     }

@@ -70,7 +70,7 @@ pub(super) fn manage(
         // The servers report their kinds every two heartbeats.
         let is_new = |since| context.now.since(since) < context.timers.heartbeat * 3;
         let may_pass = error.is(&ApiError::CLUSTER_NO_PEERS)
-            && group.raft.status().leader_since.is_some_and(is_new);
+            && group.member.raft.status().leader_since.is_some_and(is_new);
         if may_pass {
             return ApiError::CLUSTER_NOT_LEADER;
         }

@@ -224,11 +224,11 @@ pub(super) fn decide(
     change: ApiChange,
     &Findings { leader, is_bound, .. }: &Findings,
 ) -> Result<(), ApiError> {
-    if !group.raft.leads() {
+    if !group.member.raft.leads() {
         return Err(ApiError::CLUSTER_NOT_LEADER);
     }
     let servers = group.servers(context.now, context.timers);
-    let members: Vec<_> = group.raft.members().iter().collect();
+    let members: Vec<_> = group.member.raft.members().iter().collect();
     let StateMachine::Meta(meta) = &group.machine else { return Err(ApiError::BAD_REQUEST) };
     if meta.wishes_in_flight() >= context.limits.meta_requests {
         return Err(ApiError::INSUFFICIENT_RESOURCES);

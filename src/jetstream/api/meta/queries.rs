@@ -127,7 +127,7 @@ fn answer_to(
     api_request: ApiRequest,
 ) -> Result<Outcome, ApiError> {
     let meta = group.meta().ok_or(ApiError::BAD_REQUEST)?;
-    if !group.raft.leads() {
+    if !group.member.raft.leads() {
         return Err(ApiError::CLUSTER_NOT_LEADER);
     }
     let servers = group.servers(groups.now, &groups.config.timers);

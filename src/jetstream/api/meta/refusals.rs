@@ -42,7 +42,7 @@ impl Refusals {
             return Refusal { error: ApiError::INSUFFICIENT_RESOURCES, ..refusal }.send(host);
         }
         let mut read = None;
-        host.with(|group, context| read = group.raft.begin_read(context).ok());
+        host.with(|group, context| read = group.member.raft.begin_read(context).ok());
         match read {
             Some(read) => self.0.push_back((read, refusal)),
             None => Refusal { error: ApiError::CLUSTER_NOT_LEADER, ..refusal }.send(host),
@@ -53,7 +53,7 @@ impl Refusals {
     /// Sends the refusals whose reads have ended.
     pub(super) fn send_confirmed(&mut self, host: &mut MetaHost) {
         while let Some((read, mut refusal)) = self.0.pop_front() {
-            match host.group().and_then(|group| group.raft.is_readable(read).ok()) {
+            match host.group().and_then(|group| group.member.raft.is_readable(read).ok()) {
                 Some(false) => return self.0.push_front((read, refusal)),
                 Some(true) => {}
                 None => refusal.error = ApiError::CLUSTER_NOT_LEADER,

@@ -44,7 +44,7 @@ fn propose_as_leader(
         request: RequestId::ZERO,
         client: &change.client,
         subject: "",
-        members: &group.raft.members().iter().collect::<Vec<_>>(),
+        members: &group.member.raft.members().iter().collect::<Vec<_>>(),
         servers: &group.servers(context.now, context.timers),
         leader: None,
         now: GoTime::from_time(context.wall_time()),

@@ -41,9 +41,9 @@ impl Servers {
         }
         let gone = self.members.keys().copied().find(|peer| !meta.has(*peer));
         // A leader that has removed itself has stepped down by the time that this is committed.
-        if let Some(peer) = gone.filter(|_| meta.raft.status().change.is_none())
+        if let Some(peer) = gone.filter(|_| meta.member.raft.status().change.is_none())
             && let Some(name) = self.members.remove(&peer)
-            && (meta.leading.is_some() || meta.raft.leader().is_none() && peer == groups.me)
+            && (meta.leading.is_some() || meta.member.raft.leader().is_none() && peer == groups.me)
         {
             advise("SERVER.REMOVED", "server_removed", describe(groups, peer, &name));
         }

@@ -8,24 +8,23 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
-use super::{Divergence, describe, describe_to, facts, send};
+use super::divergence::Divergence;
+use super::{Action, Member, Surroundings, send};
 use crate::canary::inject_bug;
 use crate::command::Report;
 use crate::context::Context;
 use crate::event::{Damage, Impairment};
-use crate::groups::group::Group;
-use crate::ids::{Index, PeerId, Sequence};
+use crate::ids::{Index, PeerId};
 use crate::internal::cluster_facts::ClusterFacts;
 use crate::limits::Timers;
 use crate::raft::{LostState, Position};
 use crate::recovery::decide::{
-    Action, Decision, Founding, decide, found_group, needs_outsider, plan_rescue,
+    Action as Choice, Decision, Founding, decide, found_group, needs_outsider, plan_rescue,
 };
 use crate::recovery::facts::Findings;
 use crate::recovery::verdict::{Remedy, Verdict};
 use crate::recovery::{Facts, Incarnation, Phase};
-use crate::sorted::{SortedMap, SortedSet, sort_by_key};
-use crate::stream::{Donor, Stream};
+use crate::sorted::{SortedMap, SortedSet};
 use crate::time::{Duration, Time};
 use crate::wire::control::recovery::{Condition, Poll, Replica, Step};
 
@@ -34,19 +33,19 @@ const QUICK_ROUNDS: u32 = 4;
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 
 /// What a stuck group says in the log and in its health.
-pub(in crate::groups) const STUCK: &str = "the group cannot elect a leader: start its missing \
+pub(crate) const STUCK: &str = "the group cannot elect a leader: start its missing \
     servers, or run `jetwake rescue` if their data is lost";
 
 /// The state of a census.
 #[derive(Debug)]
-pub(in crate::groups) struct Census {
+pub(crate) struct Census {
     /// The last time at which any replica was known to have a leader.
     led_at: Time,
     next_round: Time,
     /// A poll's nonce is this random number plus its round.
     nonce: u64,
     round: u64,
-    pub(super) replicas: SortedMap<PeerId, Replica>,
+    pub(crate) replicas: SortedMap<PeerId, Replica>,
     /// The newest response of each other server.
     responses: SortedMap<PeerId, Moment>,
     /// The last change of `replicas`, other than of a term.
@@ -119,12 +118,12 @@ impl Census {
         }
     }
 
-    pub(in crate::groups) const fn deadline(&self) -> Time {
+    pub(super) const fn deadline(&self) -> Time {
         self.next_round
     }
 
     /// Whether the other servers have confirmed that none of them is a member.
-    pub(in crate::groups) const fn is_alone(&self) -> bool {
+    pub(super) const fn is_alone(&self) -> bool {
         self.is_alone
     }
 
@@ -137,18 +136,14 @@ impl Census {
         self.replicas.values().map(|it| Incarnation::of(it.term)).max().unwrap_or_default()
     }
 
-    /// The other replicas that may have messages which this one cannot read, the likeliest first.
-    pub(in crate::groups) fn donors(&self) -> Vec<Donor> {
-        let donor = |peer: &PeerId| {
-            let replica = self.replicas.get(peer).filter(|it| {
-                it.exists() && !matches!(it.condition, Condition::Forked | Condition::SetAside)
-            })?;
-            let log = replica.gap.map_or(replica.last_index, |gap| gap.previous());
-            Some(Donor { peer: *peer, last: Sequence::new(replica.stream?.last), log })
-        };
-        let mut donors: Vec<_> = self.responses.keys().filter_map(donor).collect();
-        sort_by_key(&mut donors, |donor| core::cmp::Reverse(donor.last));
-        donors
+    /// The other replicas that respond, and whose messages are of this one's history.
+    pub(crate) fn suppliers(&self) -> impl Iterator<Item = (PeerId, &Replica)> {
+        let states =
+            self.responses.keys().filter_map(|peer| Some((*peer, self.replicas.get(peer)?)));
+        states.filter(|(_, replica)| {
+            replica.exists()
+                && !matches!(replica.condition, Condition::Forked | Condition::SetAside)
+        })
     }
 
     /// Whether the census must go on although the member may know a leader.
@@ -165,12 +160,9 @@ impl Census {
         self.next_round = context.now;
     }
 
-    /// Whether a server is still recovering its replica, or has not had time to say so.
-    pub(super) fn may_need_copy(&self, server: &PeerId, now: Time) -> bool {
-        match self.replicas.get(server) {
-            Some(it) => it.condition != Condition::Intact || !it.is_complete,
-            None => self.stop_after.is_none_or(|time| now < time),
-        }
+    /// Whether the other servers have not had time to respond before a stop.
+    pub(super) fn awaits_responses(&self, now: Time) -> bool {
+        self.stop_after.is_none_or(|time| now < time)
     }
 
     /// Asks at once whether the group has a newer incarnation.
@@ -222,11 +214,10 @@ impl Census {
         is_new
     }
 
-    pub(super) fn record(&mut self, phase: &mut Phase, now: Time, peer: PeerId, state: Replica) {
+    pub(super) fn record(&mut self, now: Time, peer: PeerId, state: Replica) {
         if state.has_leader {
             self.led_at = now;
             self.consent_until = Time::ZERO;
-            phase.get_unstuck();
         }
         let before = self.replicas.remove(&peer).map(|it| Replica { term: state.term, ..it });
         if before.as_ref() != Some(&state) {
@@ -235,9 +226,14 @@ impl Census {
         self.replicas.insert(peer, state);
     }
 
-    /// The facts of a group that has lent this census.
-    fn facts<'a>(&self, group: &'a Group, cluster: &'a ClusterFacts) -> Facts<'a> {
-        Facts { is_counted_alone: self.is_alone, ..facts(group, cluster) }
+    /// The facts of a member that has lent this census.
+    fn facts<'a>(
+        &self,
+        member: &'a Member,
+        around: &Surroundings<'a>,
+        cluster: &'a ClusterFacts,
+    ) -> Facts<'a> {
+        Facts { is_counted_alone: self.is_alone, ..member.facts(around, cluster) }
     }
 
     pub(super) fn findings<'a>(&'a self, now: Time, timers: &'a Timers) -> Findings<'a> {
@@ -253,24 +249,32 @@ impl Census {
         }
     }
 
-    /// Runs a round if one is due. Returns whether the group must settle again.
-    pub(super) fn advance(&mut self, group: &mut Group, context: &mut Context<'_>) -> bool {
+    /// Runs a round if one is due.
+    pub(super) fn advance(
+        &mut self,
+        member: &mut Member,
+        context: &mut Context<'_>,
+        around: &Surroundings<'_>,
+    ) -> Option<Action> {
         let (now, timers) = (context.now, context.timers);
-        if group.raft.leader().is_some() {
+        if member.raft.leader().is_some() {
             self.consent_until = Time::ZERO;
             self.chosen_until = Time::ZERO;
         }
         // An election would not reveal a rescue on an assigned server that the local log does not name.
-        let mut assigned = group.wanted.iter().flat_map(|wanted| &wanted.assigned);
-        let is_unasked = |it: &PeerId| !group.has(*it) && !self.replicas.contains_key(it);
-        let is_starting = !group.info.had_leader && now.since(self.led_at) < timers.heartbeat * 2;
+        let mut assigned = around.assignment.iter().flat_map(|assignment| assignment.servers);
+        let is_unasked = |peer: &PeerId| {
+            !member.raft.members().contains(peer) && !self.replicas.contains_key(peer)
+        };
+        let is_starting = !around.had_leader && now.since(self.led_at) < timers.heartbeat * 2;
         let waits = is_starting && assigned.any(is_unasked)
             || now < self.verify_until && self.informant.is_some_and(|it| !self.has_responded(it))
-            || super::rollback::is_suspended(group, &context.pace.cluster);
-        group.raft.await_census(context, waits);
-        let raft = &group.raft;
+            || member.is_suspended(around, &context.pace.cluster);
+        member.awaits_census = waits;
+        member.instruct(context);
+        let raft = &member.raft;
         let quick = timers.heartbeat / QUICK_ROUNDS;
-        self.is_deserted = group.wanted.is_some() && raft.members().are_deserted(context.pace);
+        self.is_deserted = around.assignment.is_some() && raft.members().are_deserted(context.pace);
         if self.round == 0 && (waits || self.is_deserted || !raft.is_intact()) {
             // Most impaired members hear from a leader within a heartbeat.
             let expects_none = self.rejoins || self.is_deserted || raft.is_alone();
@@ -280,68 +284,73 @@ impl Census {
         let is_applied = || raft.may_snapshot(true).is_ok_and(|it| it.index == raft.last_index());
         if raft.renumbers_to().is_some() && now >= self.snapshot_at && is_applied() {
             self.snapshot_at = now + timers.heartbeat;
-            group.rejoins_until = now + timers.lost_quorum;
-            group.begin_snapshot(context);
-            return true;
+            member.rejoins_until = now + timers.lost_quorum;
+            return Some(Action::Snapshot);
         }
         if now < self.next_round {
-            return false;
+            return None;
         }
-        self.refresh(group, context);
-        Divergence::review(self, group, context);
+        self.refresh(member, context, around);
+        Divergence::review(self, member, context, around);
         let oldest = self.responses.values().map(|it| it.round).min().unwrap_or(self.round);
-        if oldest > self.changed.round {
-            self.conclude(group, context);
-        }
+        let is_consistent = oldest > self.changed.round;
+        let action = if is_consistent { self.conclude(member, context, around) } else { None };
         // The history that serves beside a conflict changes with each write.
         let is_changing = self.round < self.changed.round + u64::from(QUICK_ROUNDS)
-            && group.divergence.as_ref().is_none_or(|parted| !parted.is_conflict());
+            && member.divergence.as_ref().is_none_or(|parted| !parted.is_conflict());
         let is_busy = is_changing
             || waits
-            || group.divergence.as_ref().is_some_and(|parted| parted.is_undecided())
+            || member.divergence.as_ref().is_some_and(|parted| parted.is_undecided())
             || now < self.consent_until.max(self.chosen_until)
             || self.rejoins && now.since(self.changed.time) < timers.lost_quorum;
         let pause = if is_busy { quick } else { timers.lost_quorum / 5 };
         self.next_round = now + pause.max(MIN_PAUSE);
-        self.poll(group, context);
-        true
+        self.poll(member, context, around);
+        action.or(Some(Action::Settle))
     }
 
     /// Runs a round for a halted replica, which draws no verdict.
-    pub(super) fn observe(&mut self, group: &mut Group, context: &mut Context<'_>) {
-        self.refresh(group, context);
+    pub(super) fn observe(
+        &mut self,
+        member: &mut Member,
+        context: &mut Context<'_>,
+        around: &Surroundings<'_>,
+    ) {
+        self.refresh(member, context, around);
         let rounds = if self.round < u64::from(QUICK_ROUNDS) { QUICK_ROUNDS } else { 1 };
         self.next_round = context.now + (context.timers.heartbeat / rounds).max(MIN_PAUSE);
-        self.poll(group, context);
+        self.poll(member, context, around);
     }
 
     /// Forgets the servers that have stopped responding, and records the local replica's state.
-    fn refresh(&mut self, group: &mut Group, context: &Context<'_>) {
+    fn refresh(&mut self, member: &mut Member, context: &Context<'_>, around: &Surroundings<'_>) {
         let Context { now, timers, .. } = *context;
-        let raft = &group.raft;
+        let raft = &member.raft;
         let is_old = |_: &_, it: &mut Moment| now.since(it.time) >= timers.lost_quorum;
         for (peer, _) in self.responses.extract_if(.., is_old) {
             self.replicas.remove(&peer);
             self.changed = Moment { round: self.round, time: now };
         }
-        // The group has lent this census, and so cannot tell that it rejoins.
-        let mut own = describe_to(group, raft.me(), now, timers);
+        // The member has lent this census, and so cannot tell that it rejoins.
+        let mut own = member.describe_to(around, raft.me(), now, timers);
         own.takes_part |= self.rejoins && raft.last_index() > Index::ZERO;
-        let me = raft.me();
-        self.record(&mut group.raft.phase, now, me, own);
+        if own.has_leader {
+            member.get_unstuck();
+        }
+        self.record(now, member.raft.me(), own);
     }
 
-    fn poll(&mut self, group: &Group, context: &mut Context<'_>) {
+    fn poll(&mut self, member: &Member, context: &mut Context<'_>, around: &Surroundings<'_>) {
         self.round += 1;
-        let raft = &group.raft;
+        let raft = &member.raft;
         let mut servers: SortedSet<_> =
-            facts(group, &context.pace.cluster).view(&self.replicas).electorate();
+            member.facts(around, &context.pace.cluster).view(&self.replicas).electorate();
         servers
             .extend(self.informant.iter().chain(raft.others().iter()).chain(self.responses.keys()));
         let poll = Poll {
             group: raft.name().as_str().into(),
             nonce: self.nonce.wrapping_add(self.round),
-            assigned: group.wanted.is_some(),
+            assigned: around.assignment.is_some(),
             rejoins: (self.rejoins && !raft.stands_aside()).then(|| raft.term()),
         };
         for server in servers.into_iter().filter(|server| *server != raft.me()) {
@@ -350,8 +359,13 @@ impl Census {
     }
 
     /// Acts on states that held at one time.
-    fn conclude(&mut self, group: &mut Group, context: &mut Context<'_>) {
-        self.settle_empty_founder(group, context);
+    fn conclude(
+        &mut self,
+        member: &mut Member,
+        context: &mut Context<'_>,
+        around: &Surroundings<'_>,
+    ) -> Option<Action> {
+        self.settle_empty_founder(member, context, around);
         let found = self.findings(context.now, context.timers);
         inject_bug!(
             context.limits,
@@ -359,46 +373,52 @@ impl Census {
             found = Findings { has_consent: true, ..found }
         );
         let term = found.highest_term();
-        let facts = self.facts(group, &context.pace.cluster);
-        let decision = decide(group.raft.phase, &facts, &found);
+        let facts = self.facts(member, around, &context.pace.cluster);
+        let decision = decide(member.phase(), &facts, &found);
         self.needs_outsider = decision.is_some() && needs_outsider(&facts, &found);
         self.verdict = decision.map(|it| it.verdict);
         let backed = self.backed.take();
-        let Some(Decision { action, is_stuck, verdict }) = decision else { return };
+        let Decision { action, is_stuck, verdict } = decision?;
         if let Some(Remedy::Elect(peer)) = verdict.remedy {
             let end = |it: &Replica| Position { index: it.last_index, term: it.last_term };
             self.backed = self.replicas.get(&peer).map(|it| Candidate { peer, end: end(it) });
         }
-        let raft = &mut group.raft;
         if !is_stuck {
-            raft.phase.get_unstuck();
-        } else if raft.phase != Phase::Stuck {
-            raft.phase.get_stuck();
-            context.out.report(group.id, Report::Stuck(STUCK.into()));
+            member.get_unstuck();
+        } else if member.phase() != Phase::Stuck {
+            member.enter(context, Phase::get_stuck);
+            context.out.report(member.id, Report::Stuck(STUCK.into()));
         }
+        let raft = &mut member.raft;
         match action {
-            Action::Wait => {}
-            Action::VoteFor(peer) => {
+            Choice::Wait => {}
+            Choice::VoteFor(peer) => {
                 let votes = self.backed.is_some_and(|it| raft.vote_by(context, term, it.end));
                 if votes && peer != raft.me() && backed != self.backed {
                     let group = raft.name().as_str().into();
                     send(context.out, raft.me(), peer, Step::Campaign { group });
                 }
             }
-            Action::VoteForPartner => raft.vote_for_any_member(),
-            Action::GoOnAlone => self.is_alone = true,
-            Action::Reinstate => raft.phase.reinstate(),
-            Action::Rescue => self.rescue(group, context),
+            Choice::VoteForPartner => raft.vote_for_any_member(),
+            Choice::GoOnAlone => self.is_alone = true,
+            Choice::Reinstate => member.enter(context, Phase::reinstate),
+            Choice::Rescue => return Some(self.rescue(member, context, around)),
         }
+        None
     }
 
-    fn settle_empty_founder(&mut self, group: &mut Group, context: &mut Context<'_>) {
+    fn settle_empty_founder(
+        &mut self,
+        member: &mut Member,
+        context: &mut Context<'_>,
+        around: &Surroundings<'_>,
+    ) {
         let found = self.findings(context.now, context.timers);
-        match found_group(&self.facts(group, &context.pace.cluster), &found) {
+        match found_group(&self.facts(member, around, &context.pace.cluster), &found) {
             Some(Founding::ExistsOn(peer)) => {
                 let what = format!("empty, but {peer} has had records of the group");
                 let damage = Damage::of_replica(Impairment::EMPTY_DISK, what);
-                group.raft.fence(context, LostState::Records, vec![damage]);
+                member.raft.fence(context, LostState::Records, vec![damage]);
             }
             Some(Founding::New) => self.is_alone = true,
             None => {}
@@ -406,31 +426,43 @@ impl Census {
     }
 
     /// Starts a new incarnation from this replica.
-    fn rescue(&mut self, group: &mut Group, context: &mut Context<'_>) {
-        let facts = self.facts(group, &context.pace.cluster);
+    fn rescue(
+        &mut self,
+        member: &mut Member,
+        context: &mut Context<'_>,
+        around: &Surroundings<'_>,
+    ) -> Action {
+        let facts = self.facts(member, around, &context.pace.cluster);
         let found = self.findings(context.now, context.timers);
         let plan = plan_rescue(&facts, &found, context.now, || context.random.bits() as u16);
         let Some(incarnation) = plan.incarnation else {
-            return group.raft.stop(context, "the group has used up its incarnations".into());
+            member.raft.stop(context, "the group has used up its incarnations".into());
+            return Action::Settle;
         };
         let damage = describe_loss(&facts, &found);
-        group.is_outlived |= found.any(|it| it.is_outlived);
-        Divergence::note_rescue(group, &found);
+        member.is_outlived |= found.any(|it| it.is_outlived);
+        Divergence::note_rescue(member, &found);
         self.rejoins = false;
         self.consent_until = Time::ZERO;
         self.chosen_until = Time::ZERO;
-        group.raft.fence(context, LostState::Records, vec![damage]);
-        group.raft.begin_rescue(context, incarnation, plan.is_lossless);
-        // Damage that no read has found yet must show before the other copies are set aside.
-        if !group.in_memory && self.donors().iter().any(|it| it.last > Sequence::ZERO) {
-            group.stream_mut().into_iter().for_each(Stream::request_rescan);
-        }
+        member.raft.fence(context, LostState::Records, vec![damage]);
+        member.enter(context, |phase| phase.salvage(plan.is_lossless));
+        member.raft.begin_rescue(context, incarnation);
+        let has_messages =
+            |(_, other): (_, &Replica)| other.stream.is_some_and(|held| held.last > 0);
+        let has_copies = !member.policy.in_memory && self.suppliers().any(has_messages);
+        if has_copies { Action::Rescan } else { Action::Settle }
     }
 
     /// Starts a new incarnation from an only replica, without asking any other server.
-    pub(super) fn rescue_alone(&mut self, group: &mut Group, context: &mut Context<'_>) {
-        self.replicas.insert(group.raft.me(), describe(group));
-        self.rescue(group, context);
+    pub(super) fn rescue_alone(
+        &mut self,
+        member: &mut Member,
+        context: &mut Context<'_>,
+        around: &Surroundings<'_>,
+    ) -> Action {
+        self.replicas.insert(member.raft.me(), member.describe(around));
+        self.rescue(member, context, around)
     }
 }
 

@@ -3,30 +3,27 @@
 //! None of this is stored. After a restart the proofs are gone, and the doubt is a conflict.
 
 use alloc::boxed::Box;
-use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
-use super::gather::takes_writes;
-use super::{Census, facts, send};
+use super::{Census, Member, Surroundings};
 use crate::command::{Conflict, HistoryEnd, Report};
 use crate::context::Context;
 use crate::event::{Damage, Impairment};
-use crate::groups::group::Group;
 use crate::ids::{PeerId, Sequence, Term};
 use crate::raft::{LostState, Position};
 use crate::recovery::Incarnation;
 use crate::recovery::conflict::{has_served_too, rival_leader};
 use crate::recovery::facts::Findings;
 use crate::time::Time;
-use crate::wire::control::recovery::{Condition, LogPoint, Replica, Step};
+use crate::wire::control::recovery::{Condition, LogPoint, Replica};
 
 /// What a replica in conflict says in the log and in its health.
-pub(in crate::groups) const CONFLICT: &str = "this replica may have acknowledged writes that the \
+pub(crate) const CONFLICT: &str = "this replica may have acknowledged writes that the \
     serving replicas lack, so it keeps its data and serves nothing: run `jetwake rescue` to choose";
 
 #[derive(Debug, Default)]
-pub(in crate::groups) struct Divergence {
+pub(super) struct Divergence {
     /// See [`Provenance::kept`](crate::wire::control::recovery::Provenance::kept).
     kept: Option<LogPoint>,
     /// The last writes of the other replicas, as the census before this one's rescue saw them.
@@ -52,18 +49,8 @@ impl From<Position> for LogPoint {
 }
 
 impl Divergence {
-    fn of(group: &mut Group) -> &mut Self {
-        group.divergence.get_or_insert_with(Box::default)
-    }
-
-    /// The leader of the history with which a replica is in conflict.
-    pub(in crate::groups) fn conflict(group: &Group) -> Option<PeerId> {
-        group.divergence.as_ref()?.conflict.filter(|_| group.census.is_some())
-    }
-
-    /// Whether the group can continue from this replica, which a stream that has left its server cannot.
-    pub(super) fn can_be_kept(group: &Group) -> bool {
-        group.wanted.as_ref().is_none_or(|wanted| wanted.assigned.contains(&group.raft.me()))
+    pub(super) fn of(member: &mut Member) -> &mut Self {
+        member.divergence.get_or_insert_with(Box::default)
     }
 
     pub(super) const fn is_conflict(&self) -> bool {
@@ -93,65 +80,51 @@ impl Divergence {
         }
     }
 
-    /// Impairs a replica that has met another history.
-    pub(super) fn fence(
-        group: &mut Group,
-        context: &mut Context<'_>,
-        lost: LostState,
-        found: Vec<Damage>,
-    ) {
-        let has_served = takes_writes(group, context.now, context.timers);
-        let has_led = group.raft.leader() == Some(group.raft.me());
-        let this = Self::of(group);
-        this.kept = None;
-        this.overruled.clear();
-        if has_served {
-            this.has_served_until = context.now + context.timers.lost_quorum;
-            this.has_led = has_led;
-        }
-        group.raft.fence(context, lost, found);
-    }
-
     /// Notes whether restored servers have gone on without this replica while it was intact.
-    pub(super) fn set_bypassed(group: &mut Group, is_bypassed: bool) {
-        Self::of(group).is_bypassed = is_bypassed;
+    pub(super) const fn set_bypassed(&mut self, is_bypassed: bool) {
+        self.is_bypassed = is_bypassed;
     }
 
     /// Notes whether this replica goes on from a restored log that is a part of its witness's history.
-    pub(super) fn note_restore(group: &mut Group, is_known: bool) {
-        let kept = is_known.then(|| group.raft.log().writes().inherited().into());
-        *Self::of(group) = Self { kept, ..Self::default() };
+    pub(super) fn note_restore(member: &mut Member, is_known: bool) {
+        let kept = is_known.then(|| member.raft.log().writes().inherited().into());
+        *Self::of(member) = Self { kept, ..Self::default() };
     }
 
-    pub(super) fn note_cut(group: &mut Group) {
-        Self::of(group).is_cut = true;
+    pub(super) const fn note_cut(&mut self) {
+        self.is_cut = true;
     }
 
     /// Notes the states from which this replica begins a rescue.
-    pub(super) fn note_rescue(group: &mut Group, found: &Findings<'_>) {
+    pub(super) fn note_rescue(member: &mut Member, found: &Findings<'_>) {
         let has_consent = found.has_consent || found.is_chosen;
-        let is_cut = Self::of(group).is_cut;
-        let kept = found.replicas.get(&group.raft.me()).filter(|_| has_consent).map(|own| {
+        let is_cut = Self::of(member).is_cut;
+        let kept = found.replicas.get(&member.raft.me()).filter(|_| has_consent).map(|own| {
             let has_all = own.is_complete && (own.condition != Condition::Forked || is_cut);
             let end = LogPoint { term: own.last_term, index: own.last_index };
             if has_all && !own.is_term_assumed { end } else { LogPoint::default() }
         });
         let overruled = found.replicas.iter().map(|(peer, other)| (*peer, other.past().written));
-        *Self::of(group) = Self { kept, overruled: overruled.collect(), ..Self::default() };
+        *Self::of(member) = Self { kept, overruled: overruled.collect(), ..Self::default() };
     }
 
     /// Enters or leaves a conflict after a round of the census, and stops a rival that must not go on.
-    pub(super) fn review(census: &Census, group: &mut Group, context: &mut Context<'_>) {
+    pub(super) fn review(
+        census: &Census,
+        member: &mut Member,
+        context: &mut Context<'_>,
+        around: &Surroundings<'_>,
+    ) {
         let found = census.findings(context.now, context.timers);
-        let facts = facts(group, &context.pace.cluster);
+        let facts = member.facts(around, &context.pace.cluster);
         let rival = rival_leader(&facts, &found);
         if found.is_chosen || rival.is_some() && has_served_too(&facts, &found) {
-            contest(group, context, &found);
+            contest(member, context, &found);
         }
-        if rival.is_none() && group.divergence.is_none() {
+        if rival.is_none() && member.divergence.is_none() {
             return;
         }
-        let this = Self::of(group);
+        let this = Self::of(member);
         this.rival_since = rival.and(this.rival_since.or(Some(context.now)));
         // The response with the proof may come from another server than the leader.
         let grace = context.timers.heartbeat;
@@ -159,53 +132,85 @@ impl Divergence {
         let before = core::mem::replace(&mut this.conflict, rival.filter(|_| is_certain));
         if let (None, Some(leader)) = (before, this.conflict) {
             this.is_bypassed = false;
-            enter_conflict(group, context, &found, leader);
+            enter_conflict(member, context, &found, leader);
         }
+    }
+}
+
+impl Member {
+    /// The leader of the history with which this replica is in conflict.
+    pub(crate) fn conflict(&self) -> Option<PeerId> {
+        self.divergence.as_ref()?.conflict.filter(|_| self.census.is_some())
+    }
+
+    /// Impairs a replica that has met another history.
+    pub(super) fn fence(
+        &mut self,
+        context: &mut Context<'_>,
+        around: &Surroundings<'_>,
+        lost: LostState,
+        found: Vec<Damage>,
+    ) {
+        let has_served = self.takes_writes(around, context.now, context.timers);
+        let has_led = self.raft.leader() == Some(self.raft.me());
+        let parted = Divergence::of(self);
+        parted.kept = None;
+        parted.overruled.clear();
+        if has_served {
+            parted.has_served_until = context.now + context.timers.lost_quorum;
+            parted.has_led = has_led;
+        }
+        self.raft.fence(context, lost, found);
     }
 
     /// Takes an operator's consent to give this replica up for the serving history.
-    pub(super) fn give_up(group: &mut Group, context: &mut Context<'_>) {
+    pub(crate) fn give_up(&mut self, context: &mut Context<'_>) {
         let what = "an operator has chosen the serving history";
         let consent = Damage::of_replica(Impairment::EXPENDABLE, what);
-        group.raft.fence(context, LostState::Everything, vec![consent]);
-        super::census(group, context).verify(context, None);
+        self.raft.fence(context, LostState::Everything, vec![consent]);
+        self.start_census(context).verify(context, None);
     }
 
     /// Handles a rival's demand that the replicas of this term's incarnation stop.
-    pub(super) fn contested(group: &mut Group, context: &mut Context<'_>, by: String, term: Term) {
-        let raft = &group.raft;
+    pub(crate) fn contested(
+        &mut self,
+        context: &mut Context<'_>,
+        around: &Surroundings<'_>,
+        by: &str,
+        term: Term,
+    ) {
+        let raft = &self.raft;
         let is_meant = Incarnation::of(term) == Incarnation::of(raft.term());
         // An only replica would go on by itself.
-        let is_only = group.wanted.as_ref().is_some_and(|wanted| *wanted.assigned == [raft.me()]);
+        let is_only = around.assignment.is_some_and(|assignment| assignment.servers == [raft.me()]);
         if is_meant
             && !is_only
             && raft.is_intact()
             && !raft.is_opening()
             && !raft.is_survivor()
-            && !group.in_memory
+            && !self.policy.in_memory
         {
             let what = format!("{by} has another history of the group, so an operator must choose");
-            *Self::of(group) = Self::default();
+            *Divergence::of(self) = Divergence::default();
             let fork = Damage::of_replica(Impairment::FORKED, what);
-            group.raft.fence(context, LostState::Everything, vec![fork]);
+            self.raft.fence(context, LostState::Everything, vec![fork]);
         }
     }
 }
 
 /// Tells the intact replicas of every other history to stop.
-fn contest(group: &Group, context: &mut Context<'_>, found: &Findings<'_>) {
-    let me = group.raft.me();
+fn contest(member: &Member, context: &mut Context<'_>, found: &Findings<'_>) {
+    let me = member.raft.me();
     let Some(own) = found.replicas.get(&me) else { return };
     for (peer, other) in found.replicas {
         if other.condition == Condition::Intact && own.has_parted_from(other) {
-            let step = Step::Contest { group: group.raft.name().as_str().into(), term: other.term };
-            send(context.out, me, *peer, step);
+            member.contest(context.out, *peer, other.term);
         }
     }
 }
 
 fn enter_conflict(
-    group: &mut Group,
+    member: &mut Member,
     context: &mut Context<'_>,
     found: &Findings<'_>,
     leader: PeerId,
@@ -215,13 +220,13 @@ fn enter_conflict(
         let sequence = replica.stream.map(|messages| Sequence::new(messages.last));
         HistoryEnd { index: replica.last_index, sequence }
     };
-    let conflict = Conflict { own: end_of(group.raft.me()), serving: end_of(leader), leader };
-    if !group.raft.recovery().is_forked() {
+    let conflict = Conflict { own: end_of(member.raft.me()), serving: end_of(leader), leader };
+    if !member.raft.recovery().is_forked() {
         // No leader of its own incarnation may bring it back into service.
         let fork =
             Damage::of_replica(Impairment::FORKED, "the group was rescued without this replica");
-        group.raft.fence(context, LostState::Everything, vec![fork]);
+        member.raft.fence(context, LostState::Everything, vec![fork]);
     }
-    context.out.report(group.id, Report::Conflict(conflict));
-    context.out.report(group.id, Report::Stuck(CONFLICT.into()));
+    context.out.report(member.id, Report::Conflict(conflict));
+    context.out.report(member.id, Report::Stuck(CONFLICT.into()));
 }
