@@ -43,19 +43,13 @@ mod verify;
 
 use alloc::vec::Vec;
 
-use crate::budget::Budget;
 use crate::command::Command;
 use crate::config::{ConfigError, check_nonzero};
-use crate::context::Context;
+use crate::context::Host;
 use crate::ids::{ByteCount, GroupId, GroupName, Index, PeerId, Term};
 use crate::limits::{Limits, Timers};
-use crate::outbox::Outbox;
-use crate::pace::Pace;
-use crate::random::Random;
-use crate::stream::{OpenBatches, sync_subject};
+use crate::stream::sync_subject;
 use crate::subject::Subject;
-use crate::time::Time;
-use crate::usage::Stored;
 use crate::wire::StreamState;
 
 pub use follower::{Follower, Status};
@@ -109,43 +103,21 @@ impl Snapshot {
 }
 
 /// The state that a node otherwise lends to its streams.
-#[derive(Debug)]
-struct Host {
-    config: Config,
-    random: Random,
-    out: Outbox,
-    budget: Budget,
-    pace: Pace,
-    batches: OpenBatches,
+fn host_of(config: &Config) -> Result<Host, ConfigError> {
+    check_nonzero(&config.limits, &config.timers)?;
+    if config.limits.members == 0 {
+        let why = "found 0, expected at least 1".into();
+        return Err(ConfigError { field: "limits.members".into(), why });
+    }
+    let limits = Limits { stored_bytes: ByteCount::MAX, ..config.limits.clone() };
+    Ok(Host::new(limits, config.timers.clone(), config.seed))
 }
 
-impl Host {
-    fn new(mut config: Config) -> Result<Self, ConfigError> {
-        check_nonzero(&config.limits, &config.timers)?;
-        if config.limits.members == 0 {
-            let why = "found 0, expected at least 1".into();
-            return Err(ConfigError { field: "limits.members".into(), why });
-        }
-        config.limits.stored_bytes = ByteCount::MAX;
-        // A peer has one catchup here, whose window is its share.
-        let budget = Budget::new(config.limits.stream_catchups_in_flight.get(), u64::MAX);
-        let (out, pace, batches) = Default::default();
-        Ok(Self { random: Random::new(config.seed), config, out, budget, pace, batches })
-    }
-
-    fn context(&mut self, now: Time) -> Context<'_> {
-        let Self { config: Config { limits, timers, .. }, random, out, budget, pace, batches } =
-            self;
-        let stored = Stored::default();
-        Context { now, limits, timers, random, out, budget, pace, batches, stored }
-    }
-
-    /// The next command. Results need no routing to a group, so the outbox forgets its id.
-    fn poll(&mut self) -> Option<Command> {
-        self.out.pop().inspect(|command| match *command {
-            Command::Read { id, .. } => _ = self.out.take_load(id),
-            Command::Store { id, .. } => _ = self.out.take_store(id),
-            _ => {}
-        })
-    }
+/// The next command. Results need no routing to a group, so the outbox forgets its id.
+fn next_command(host: &mut Host) -> Option<Command> {
+    host.out.pop().inspect(|command| match *command {
+        Command::Read { id, .. } => _ = host.out.take_load(id),
+        Command::Store { id, .. } => _ = host.out.take_store(id),
+        _ => {}
+    })
 }

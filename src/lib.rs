@@ -8,8 +8,9 @@
 //! | To | Begin with |
 //! |---|---|
 //! | encode and decode nats-server's formats | [`wire`] |
+//! | replicate a log with Raft, and nothing else | [`replica::Replica`] |
 //! | copy a stream to a replica, without Raft | [`catchup::Leader`] and [`catchup::Follower`] |
-//! | replicate your own state machine | [`Node::start`] with [`GroupKind::Plain`], and a [`machine::Adapter`] |
+//! | replicate many state machines on one node | [`Node::start`] with [`GroupKind::Plain`], and a [`machine::Adapter`] |
 //! | replicate a stream | [`Node::start`] with [`GroupKind::Stream`] |
 //! | run a server | `jetwake_tokio::embed`, or `jetwake_serve` for NATS clients |
 //!
@@ -203,7 +204,7 @@ mod pool;
 pub mod raft;
 mod recovery;
 mod relay;
-mod replica;
+pub mod replica;
 mod shard;
 pub mod status;
 #[doc(hidden)]

@@ -5,9 +5,10 @@ use alloc::format;
 use alloc::string::{String, ToString};
 
 use super::verify::{Scope, Verdict, Verification};
-use super::{Config, Host, Snapshot};
+use super::{Config, Snapshot, host_of, next_command};
 use crate::command::Command;
 use crate::config::ConfigError;
+use crate::context::Host;
 use crate::event::{Event, Opened};
 use crate::ids::{Index, PeerId, Sequence};
 use crate::stream::catchup::cancel::Stopped;
@@ -102,7 +103,7 @@ impl Follower {
         let mut contents =
             Contents::new(config.group, config.sync.clone(), config.seed, &stream, 1);
         contents.await_store(Target { index, term, snapshot });
-        let (mut host, only_adds) = (Host::new(config)?, disk.only_adds.as_ref());
+        let (mut host, only_adds) = (host_of(&config)?, disk.only_adds.as_ref());
         let turn =
             &mut Turn { context: &mut host.context(now), contents: &mut contents, peers: &peers };
         let phase = match Restore::open(turn, disk.store, only_adds, false, Sequence::ZERO) {
@@ -185,7 +186,7 @@ impl Follower {
 
     /// Returns the next command.
     pub fn poll(&mut self) -> Option<Command> {
-        self.host.poll()
+        next_command(&mut self.host)
     }
 
     /// The time of the next timeout, retry or sync.

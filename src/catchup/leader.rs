@@ -2,13 +2,14 @@
 
 use alloc::string::ToString;
 
-use super::{Config, Host, Snapshot};
+use super::{Config, Snapshot, host_of, next_command};
 use crate::command::Command;
 use crate::config::ConfigError;
+use crate::context::Host;
 use crate::event::Event;
-use crate::ids::Index;
+use crate::ids::{Index, PeerId};
 use crate::stream::catchup::leader::{Reach, Server};
-use crate::subject::Kind;
+use crate::subject::{Kind, Subject};
 use crate::time::Time;
 use crate::wire::CatchupState;
 
@@ -18,6 +19,8 @@ use crate::wire::CatchupState;
 #[derive(Debug)]
 pub struct Leader {
     host: Host,
+    me: PeerId,
+    sync: Subject,
     server: Server,
     current: Snapshot,
 }
@@ -28,9 +31,10 @@ impl Leader {
     /// # Errors
     /// [`ConfigError`] names a limit or timer that is zero.
     pub fn new(config: Config, current: Snapshot) -> Result<Self, ConfigError> {
-        let mut host = Host::new(config)?;
-        host.out.subscribe(host.config.group, host.config.sync.clone());
-        Ok(Self { server: Server::new(host.config.group), host, current })
+        let mut host = host_of(&config)?;
+        let Config { me, sync, group, .. } = config;
+        host.out.subscribe(group, sync.clone());
+        Ok(Self { host, me, sync, server: Server::new(group), current })
     }
 
     /// Records that messages were added or removed, under a higher index.
@@ -43,7 +47,7 @@ impl Leader {
 
     /// Handles a sync request, an ack, the result of a read, or the deadline.
     pub fn handle(&mut self, now: Time, event: Event) {
-        let (me, sync) = (self.host.config.me, self.host.config.sync.clone());
+        let (me, sync) = (self.me, self.sync.clone());
         let (server, context) = (&mut self.server, &mut self.host.context(now));
         match event {
             Event::Received { from, subject, reply: Some(inbox), payload } if subject == sync => {
@@ -75,7 +79,7 @@ impl Leader {
 
     /// Returns the next command.
     pub fn poll(&mut self) -> Option<Command> {
-        self.host.poll()
+        next_command(&mut self.host)
     }
 
     /// The earliest timeout of a follower, or `None` if none is being served.

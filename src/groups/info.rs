@@ -99,13 +99,7 @@ impl Group {
             (StateMachine::Stream(stream), Health::Healthy) => stream
                 .unresolved_difference()
                 .map_or(Health::Healthy, |(first, last)| Health::Differs { first, last }),
-            _ if self.member.conflict().is_some() => {
-                Health::Stuck(alloc::format!("conflict: {}", crate::replica::CONFLICT))
-            }
-            (_, health) if self.member.survivor().is_some() => {
-                Health::Stuck(alloc::format!("{health}; {}", crate::replica::STUCK))
-            }
-            (_, health) => health,
+            (_, health) => self.member.explain(health),
         }
     }
 

@@ -39,3 +39,31 @@ impl Context<'_> {
         self.pace.wall.at(self.now)
     }
 }
+
+/// The state that a node otherwise lends, for a state machine that runs without one.
+#[derive(Debug)]
+pub(crate) struct Host {
+    pub(crate) limits: Limits,
+    pub(crate) timers: Timers,
+    random: Random,
+    pub(crate) out: Outbox,
+    pub(crate) budget: Budget,
+    pub(crate) pace: Pace,
+    batches: OpenBatches,
+}
+
+impl Host {
+    pub(crate) fn new(limits: Limits, timers: Timers, seed: u64) -> Self {
+        // A peer has one catchup here, whose window is its share.
+        let budget = Budget::new(limits.stream_catchups_in_flight.get(), u64::MAX);
+        let (out, pace, batches) = Default::default();
+        Self { limits, timers, random: Random::new(seed), out, budget, pace, batches }
+    }
+
+    #[inline(always)]
+    pub(crate) fn context(&mut self, now: Time) -> Context<'_> {
+        let Self { limits, timers, random, out, budget, pace, batches } = self;
+        let stored = Stored::default();
+        Context { now, limits, timers, random, out, budget, pace, batches, stored }
+    }
+}

@@ -61,7 +61,7 @@ impl ApplyProgress {
         Some(self.dispatched.next()).filter(|it| *it <= last && !self.paused() && !self.is_loading)
     }
 
-    pub(super) const fn dispatched(&self) -> Index {
+    pub(crate) const fn dispatched(&self) -> Index {
         self.dispatched
     }
 
@@ -96,7 +96,7 @@ impl ApplyProgress {
     }
 
     /// The last record that the state machine's state contains.
-    pub(super) fn applied(&self) -> Index {
+    pub(crate) fn applied(&self) -> Index {
         self.effective_index(self.applied)
     }
 

@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::event::{Damage, Impairment};
 use crate::ids::{PeerId, Term};
 use crate::internal::cluster_facts::ClusterFacts;
-use crate::limits::Timers;
+use crate::limits::{Limits, Timers};
 use crate::outbox::Outbox;
 use crate::raft::{LostState, Position};
 use crate::recovery::Incarnation;
@@ -51,6 +51,13 @@ pub(crate) fn send(out: &mut Outbox, me: PeerId, to: PeerId, step: Step) {
         reply: None,
         payload: Control::Recovery(me, RecoveryMessage(step)).to_bytes(),
     });
+}
+
+impl Replica {
+    /// Whether it names no more members than a group may have.
+    pub(crate) fn fits(&self, limits: &Limits) -> bool {
+        self.members.len().max(self.previous_members.len()) <= limits.members
+    }
 }
 
 impl Poll {

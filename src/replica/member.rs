@@ -3,16 +3,17 @@
 //! Invariant: only this module changes the phase, and each change reaches Raft in a [`Mandate`].
 
 use alloc::boxed::Box;
+use alloc::format;
 
-use super::census::Census;
-use super::divergence::Divergence;
+use super::census::{Census, STUCK};
+use super::divergence::{CONFLICT, Divergence};
 use super::halted::Halt;
 use super::{Action, Surroundings, send};
 use crate::command::LogChange;
 use crate::context::Context;
 use crate::event::RecoveryStatus;
 use crate::ids::{GroupId, Index, PeerId};
-use crate::raft::{Mandate, Raft, Rescue};
+use crate::raft::{Health, Mandate, Raft, Rescue};
 use crate::recovery::decide::rescues_itself;
 use crate::recovery::{Company, Incarnation, Phase, Policy};
 use crate::time::Time;
@@ -90,6 +91,22 @@ impl Member {
     /// The best survivor, if the group needs a rescue.
     pub(crate) fn survivor(&self) -> Option<PeerId> {
         self.census().filter(|_| self.phase == Phase::Stuck)?.survivor()
+    }
+
+    /// Whether an operator may have the group go on from this replica.
+    pub(crate) fn can_be_chosen(&self, around: &Surroundings<'_>) -> bool {
+        self.survivor().or(self.conflict()).is_some() && self.describe(around).has_records()
+    }
+
+    /// Adds to Raft's health that an operator is needed.
+    pub(crate) fn explain(&self, health: Health) -> Health {
+        if self.conflict().is_some() {
+            Health::Stuck(format!("conflict: {CONFLICT}"))
+        } else if self.survivor().is_some() {
+            Health::Stuck(format!("{health}; {STUCK}"))
+        } else {
+            health
+        }
     }
 
     /// The newest incarnation that the census has seen.

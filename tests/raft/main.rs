@@ -7,6 +7,8 @@ mod common;
 mod damage;
 mod disk_faults;
 mod failover;
+#[path = "../../fuzz/src/checks/replicas/mod.rs"]
+pub mod fuzzed;
 #[path = "../golden/mod.rs"]
 mod golden;
 mod group;
@@ -17,6 +19,7 @@ mod many_groups;
 mod model;
 mod nrg;
 mod outcomes;
+mod replica;
 mod rules;
 mod sleep;
 mod terms;

@@ -18,6 +18,7 @@ mod memory;
 mod one_group;
 #[cfg(feature = "simulator")]
 pub mod publishes;
+pub mod replicas;
 pub mod subjects;
 pub mod traces;
 
@@ -64,6 +65,7 @@ pub const CHECKS: &[(&str, Check)] = &[
     ("raft_group", lives::raft_group),
     ("raft_snapshot", formats::raft_snapshot),
     ("record_request", formats::record_request),
+    ("replicas", replicas::replicas),
     ("resend", formats::resend),
     ("s2_block", formats::s2_block),
     ("s2_stream", formats::s2_stream),

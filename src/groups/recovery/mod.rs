@@ -110,8 +110,7 @@ pub(crate) fn receive(groups: &mut Groups, sender: PeerId, RecoveryMessage(step)
     match step {
         Step::Poll(poll) => answer_poll(groups, sender, poll),
         Step::State { group, nonce, replica } => {
-            let max = groups.config.limits.members;
-            let fits = replica.members.len().max(replica.previous_members.len()) <= max;
+            let fits = replica.fits(&groups.config.limits);
             if let Some(id) = find(groups, &group).filter(|_| fits) {
                 take_response(groups, id, Response { sender, nonce, replica });
             }

@@ -14,7 +14,7 @@ use super::{Copies, surroundings};
 use crate::exchange::{Choice, Listing};
 use crate::groups::Groups;
 use crate::groups::group::Group;
-use crate::ids::{GroupId, Index};
+use crate::ids::GroupId;
 use crate::raft::Health;
 use crate::time::Time;
 use crate::wire::control::recovery::{HaltedReplica, StuckGroup, StuckList};
@@ -190,11 +190,7 @@ impl Listed {
         let mut has_survivor = false;
         for &id in self.survivors.iter().chain(&self.others).chain(&self.conflicts) {
             groups.with(id, |group, context| {
-                let waits = group.member.survivor().or(group.member.conflict()).is_some();
-                if waits
-                    && can_be_kept(group)
-                    && group.member.describe(&surroundings(group)).last_index > Index::ZERO
-                {
+                if can_be_kept(group) && group.member.can_be_chosen(&surroundings(group)) {
                     group.member.choose(context);
                     has_survivor = true;
                 }

@@ -1,5 +1,7 @@
 //! The examples run, and the embedding guide lists every command.
 
+#[path = "../../../examples/replicas.rs"]
+mod replicas;
 #[path = "../../sim/examples/simulated_kv.rs"]
 mod simulated_kv;
 #[path = "../../../examples/stream/main.rs"]
@@ -61,6 +63,11 @@ impl DiskUnderTest for Storages {
 fn a_stream_runs_on_a_storage_of_its_own_that_conforms() {
     check(0..10, Storages::default).unwrap();
     stream::main();
+}
+
+#[test]
+fn three_replicas_agree_after_a_crash() {
+    replicas::main().unwrap();
 }
 
 #[test]
