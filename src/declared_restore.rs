@@ -46,6 +46,7 @@ impl DeclaredRestore {
         let Some(last) = record.own.runs.last().map(|run| run.id) else { return stored };
         // The server knows of its rollback from this run on, so it has no partners.
         record.own.begin(self.now.as_nanos().max(last.saturating_add(1)), Origin::RolledBack);
+        record.is_declared = true;
         record.to_bytes()
     }
 }

@@ -7,6 +7,7 @@
 //! * No group gets a message of a known peer before the two have compared histories on that connection.
 //! * A rollback stays in the stored record until every local replica has stored its response.
 
+mod declaration;
 mod gate;
 mod objections;
 
@@ -14,6 +15,7 @@ use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::vec::Vec;
 
+use self::declaration::Declaration;
 use self::gate::Gate;
 use self::objections::Objections;
 use crate::command::{Command, Destination, Report};
@@ -79,6 +81,7 @@ pub(crate) struct Generations {
     is_meta_forked: bool,
     /// See [`Record::ran_alone`]. It describes the run before this one.
     ran_alone: bool,
+    declaration: Declaration,
     objections: Objections,
     /// The messages that may pass now. The node empties this within the same event.
     released: VecDeque<PeerMessage>,
@@ -112,14 +115,23 @@ impl Peer {
 impl Generations {
     /// Starts from the stored record. One that cannot be read counts as missing.
     pub(super) fn start(host: &mut MetaHost, stored: &[u8]) -> Self {
-        let Record { own, peers, pending, cut_off, meta_forked_at, members, ran_alone } =
-            Record::decode(stored).unwrap_or_default();
+        let Record {
+            own,
+            peers,
+            pending,
+            cut_off,
+            meta_forked_at,
+            members,
+            ran_alone,
+            is_declared,
+        } = Record::decode(stored).unwrap_or_default();
         let acquainted = peers.iter().filter(|(_, known)| !known.history.runs.is_empty());
         let objections =
             Objections::await_from(host, acquainted.take(MAX_PEERS).map(|(id, _)| *id));
         let Groups { config, now, me, out, pace, .. } = &mut host.groups;
         pace.cluster.keeps_generations = true;
         pace.cluster.was_cut_off = cut_off;
+        pace.cluster.was_declared |= is_declared;
         pace.cluster.was_rolled_back =
             own.runs.last().is_some_and(|run| run.origin == Origin::RolledBack);
         pace.cluster.meta_forked_at = meta_forked_at;
@@ -145,6 +157,7 @@ impl Generations {
             members,
             is_meta_forked: false,
             ran_alone,
+            declaration: Declaration::stored(is_declared),
             objections,
             released: VecDeque::new(),
         };
@@ -598,6 +611,7 @@ impl Generations {
     pub(super) fn tick(&mut self, host: &mut MetaHost, shard: ShardStatus, last_write: WriteId) {
         self.objections.tick(host);
         self.note_meta_fork(host);
+        self.is_dirty |= self.declaration.expires(&host.groups);
         self.note_members(&host.groups.pace.cluster.meta_members);
         let raised = self.raised;
         let is_reviewed = |groups: &Groups| shard.reviewed.min(reviewed_through(groups)) == raised;
@@ -627,6 +641,7 @@ impl Generations {
             meta_forked_at: groups.pace.cluster.meta_forked_at,
             members: self.members.clone(),
             ran_alone: !self.peers.is_empty() && self.position_of_run() == self.own.runs.len(),
+            is_declared: self.declaration.is_open(),
         };
         groups.out.push(Command::StoreGenerations(record.to_bytes()));
         self.storing = Some(record.own);

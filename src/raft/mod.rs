@@ -400,7 +400,10 @@ impl Raft {
             && Incarnation::of(term) > Incarnation::of(current)
         {
             // The census would not ask a server that the group has removed.
-            match from.filter(|peer| !self.members().contains(peer)) {
+            let named = || AppendEntry::decode(payload).ok()?.leader;
+            let sender =
+                from.or_else(|| named().filter(|_| *subject == self.subjects.append_entries));
+            match sender.filter(|peer| !self.members().contains(peer)) {
                 Some(outsider) => self.sightings.note_leader(outsider),
                 None => self.sightings.note_claim(),
             }

@@ -50,6 +50,8 @@ fn has_no_later_write(facts: &Facts<'_>, own: &Replica, other: &Replica) -> bool
         kept if own.condition == Condition::Forked => {
             facts.disk.is_bypassed && is_same_incarnation && kept.is_some_and(is_kept)
         }
+        // A consumer only delivers its messages again.
+        _ if facts.kind == Kind::Consumer => true,
         Some(kept) => is_kept(kept),
         None => could_be_left_without_consent(facts, own, other),
     }
@@ -66,8 +68,7 @@ fn could_be_left_without_consent(facts: &Facts<'_>, own: &Replica, other: &Repli
     let is_moved_off =
         facts.assignment.is_some_and(|assigned| !assigned.servers.contains(&facts.me));
     let has_rescued_meta = facts.cluster.first_update > 0;
-    // A consumer only delivers its messages again.
-    facts.kind == Kind::Consumer || !is_member || is_one_of_two || is_moved_off && !has_rescued_meta
+    !is_member || is_one_of_two || is_moved_off && !has_rescued_meta
 }
 
 /// Whether the local history takes writes, and the newer one of `other` does not.
@@ -97,4 +98,84 @@ pub(crate) fn has_served_too(facts: &Facts<'_>, found: &Findings<'_>) -> bool {
     let stopped =
         own.members.iter().filter_map(|peer| found.replicas.get(peer)).filter(|of| has_stopped(of));
     has_stopped(own) && (own.past().leads || stopped.count() * 2 > own.members.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec;
+
+    use super::*;
+    use crate::ids::{Index, Term};
+    use crate::internal::cluster_facts::ClusterFacts;
+    use crate::recovery::facts::{Disk, Policy};
+
+    /// What distinguishes one meeting from that of an intact stream with a write at index 7, whose
+    /// group of three was rescued without it and has no proof.
+    type Change = fn(&mut Facts<'_>, &mut Replica, &mut Provenance);
+
+    fn point(index: u64) -> LogPoint {
+        LogPoint { term: Term::new(1), index: Index::new(index) }
+    }
+
+    fn yields(change: Change) -> bool {
+        let members = ["a", "b", "c"].map(PeerId::from_name).to_vec();
+        let mut facts = Facts {
+            me: members[0],
+            kind: Kind::Stream,
+            policy: Policy::default(),
+            disk: Disk::default(),
+            assignment: None,
+            is_configured_alone: false,
+            is_counted_alone: false,
+            awaits_census: false,
+            cluster: &ClusterFacts::default(),
+        };
+        let mut own = Replica {
+            condition: Condition::Intact,
+            term: Term::new(1),
+            members: members.clone(),
+            previous_members: members.clone(),
+            provenance: Some(Provenance { written: point(7), ..Provenance::default() }),
+            ..Replica::default()
+        };
+        let mut proof = Provenance::default();
+        change(&mut facts, &mut own, &mut proof);
+        let other = Replica { members: vec![members[1]], provenance: Some(proof), ..own.clone() };
+        may_yield(&facts, &own, &other)
+    }
+
+    #[test]
+    fn a_replica_yields_only_with_a_proof_or_consent() {
+        let cases: [(&str, bool, Change); 13] = [
+            ("no proof", false, |_, _, _| {}),
+            ("in memory", true, |facts, _, _| facts.policy.in_memory = true),
+            ("no write", true, |_, own, _| own.provenance = Some(Provenance::default())),
+            ("the write is kept", true, |_, _, proof| proof.kept = Some(point(7))),
+            ("a later write", false, |_, _, proof| proof.kept = Some(point(6))),
+            ("listed in a rescue", true, |_, _, proof| proof.overruled = Some(point(7))),
+            ("written after that list", false, |_, _, proof| proof.overruled = Some(point(6))),
+            ("a consumer", true, |facts, _, _| facts.kind = Kind::Consumer),
+            ("a consumer with a later write", true, |facts, _, proof| {
+                (facts.kind, proof.kept) = (Kind::Consumer, Some(point(6)));
+            }),
+            ("one of two", true, |_, own, _| {
+                own.members.truncate(2);
+                own.previous_members.truncate(2);
+            }),
+            ("forked, so that records are not comparable", false, |_, own, proof| {
+                (own.condition, proof.kept) = (Condition::Forked, Some(point(7)));
+            }),
+            ("bypassed, and the write is kept", true, |facts, own, proof| {
+                facts.disk.is_bypassed = true;
+                (own.condition, proof.kept) = (Condition::Forked, Some(point(7)));
+            }),
+            ("bypassed, with a later write", false, |facts, own, proof| {
+                facts.disk.is_bypassed = true;
+                (own.condition, proof.kept) = (Condition::Forked, Some(point(6)));
+            }),
+        ];
+        for (name, expected, change) in cases {
+            assert_eq!(yields(change), expected, "{name}");
+        }
+    }
 }

@@ -439,13 +439,19 @@ impl Census {
             member.raft.stop(context, "the group has used up its incarnations".into());
             return Action::Settle;
         };
-        let damage = describe_loss(&facts, &found);
+        let mut marks = vec![describe_loss(&facts, &found)];
+        let verdict = facts.view(found.replicas).judge();
+        if verdict.is_some_and(|verdict| verdict.remedy == Some(Remedy::Restore)) {
+            // After a crash, an impaired survivor without the mark would ask for consent again.
+            let what = "this replica continues after a declared restore";
+            marks.push(Damage::of_replica(Impairment::DECLARED, what));
+        }
         member.is_outlived |= found.any(|it| it.is_outlived);
         Divergence::note_rescue(member, &found);
         self.rejoins = false;
         self.consent_until = Time::ZERO;
         self.chosen_until = Time::ZERO;
-        member.raft.fence(context, LostState::Records, vec![damage]);
+        member.raft.fence(context, LostState::Records, marks);
         member.enter(context, |phase| phase.salvage(plan.is_lossless));
         member.raft.begin_rescue(context, incarnation);
         let has_messages =

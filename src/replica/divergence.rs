@@ -104,7 +104,12 @@ impl Divergence {
             let end = LogPoint { term: own.last_term, index: own.last_index };
             if has_all && !own.is_term_assumed { end } else { LogPoint::default() }
         });
-        let overruled = found.replicas.iter().map(|(peer, other)| (*peer, other.past().written));
+        // A rescue that needs no consent loses nothing of its own history, but says nothing of another.
+        let is_overruled = |other: &Replica| {
+            has_consent || other.condition != Condition::Forked || other.past().is_declared
+        };
+        let overruled = found.replicas.iter().filter(|(_, other)| is_overruled(other));
+        let overruled = overruled.map(|(peer, other)| (*peer, other.past().written));
         *Self::of(member) = Self { kept, overruled: overruled.collect(), ..Self::default() };
     }
 

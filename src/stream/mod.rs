@@ -80,6 +80,7 @@ use crate::config::ConfigError;
 use crate::context::Context;
 use crate::event::{Damage, LostMessages, StoredMessage};
 use crate::ids::{GroupId, GroupName, Index, LoadId, PeerId, Sequence, StoreId, Term};
+use crate::outbox::Outbox;
 use crate::raft::Position;
 use crate::sorted::SortedSet;
 use crate::subject::Subject;
@@ -324,6 +325,11 @@ fn complete(config: &mut StreamConfig) {
 /// The bytes of the atomic batches that a stream's publishers are still sending.
 pub(crate) fn open_batch_bytes(stream: &Stream) -> u64 {
     stream.leadership().map_or(0, |it| it.batches.bytes())
+}
+
+/// Has a stream's store note the last record that it has applied.
+pub(crate) fn mark_applied(stream: &mut Stream, out: &mut Outbox) {
+    stream.contents.write_mark(out);
 }
 
 impl Stream {

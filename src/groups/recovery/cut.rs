@@ -14,6 +14,7 @@ use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::ids::{GroupId, Sequence};
 use crate::raft::LostState;
+use crate::stream::mark_applied;
 use crate::wire::control::Revision;
 
 /// Cuts the messages after a sequence from a mirror that this node leads. Returns false if that must wait.
@@ -41,6 +42,10 @@ pub(crate) fn cut_mirror(groups: &mut Groups, id: GroupId, after: Sequence) -> b
         // The marks of a declared restore lead to a new incarnation, also after a crash.
         let marks = [Impairment::FORKED, Impairment::DECLARED];
         let [forked, declared] = marks.map(|mark| Damage::of_replica(mark, what.as_str()));
+        if let Some(mirror) = group.stream_mut() {
+            // Otherwise the log would bring back the records after the store's last mark.
+            mark_applied(mirror, context.out);
+        }
         group.member.raft.fence(context, LostState::Everything, vec![forked, declared]);
     });
     Superseded::cut(groups, id, after);

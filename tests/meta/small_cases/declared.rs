@@ -79,6 +79,30 @@ fn a_stream_that_is_newer_than_the_snapshots_continues_from_its_intact_replica()
 }
 
 #[test]
+fn a_restart_does_not_withdraw_the_consent_for_a_stream_that_is_newer_than_the_snapshot() {
+    let (_, host) = with_only_replica();
+    for crash_at in 1.. {
+        println!("crash {crash_at}");
+        let mut servers = Servers::of_shape(Shape::Assigned, 3);
+        (0..3).for_each(|at| servers.start(at));
+        servers.wait(SECOND * 15);
+        let snapshots = servers.snapshots();
+        servers.create(1);
+        servers.serve().unwrap();
+        assert!(servers.stream(host).is_some());
+        let restored = [host, (host + 1) % 3];
+        restored.into_iter().for_each(|at| servers.stop(at));
+        (servers.transitions, servers.crash_at) = (0, Some(crash_at));
+        restored.into_iter().for_each(|at| servers.start_declared(at, snapshots[at].clone()));
+        (0..60).for_each(|_| servers.tick());
+        assert!(servers.publish(), "{:?}", servers.healths());
+        if servers.transitions <= crash_at {
+            break;
+        }
+    }
+}
+
+#[test]
 fn a_server_that_stays_away_takes_a_rescue() {
     let (mut servers, snapshots) = with_snapshots(Shape::Assigned, 3);
     (0..2).for_each(|at| servers.start_declared(at, snapshots[at][at].clone()));

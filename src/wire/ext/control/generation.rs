@@ -88,6 +88,10 @@ pub(crate) struct Record {
     /// An only replica may still have taken writes in it. If set, it is one byte after the other fields.
     #[serde(skip)]
     pub(crate) ran_alone: bool,
+    /// Whether a declared restore has yet to open the groups that are newer than its snapshot. If set, it
+    /// is a second byte after the other fields.
+    #[serde(skip)]
+    pub(crate) is_declared: bool,
 }
 
 /// What a server stores about one peer.
@@ -125,13 +129,15 @@ impl Comparison {
 impl Record {
     pub(crate) fn to_bytes(&self) -> Bytes {
         let mut bytes = postcard::to_allocvec(&(VERSION, self)).unwrap_or_default();
-        bytes.extend(self.ran_alone.then_some(1));
+        bytes.extend((self.ran_alone || self.is_declared).then_some(u8::from(self.ran_alone)));
+        bytes.extend(self.is_declared.then_some(1));
         bytes.into()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (record, rest) = postcard::take_from_bytes(bytes.strip_prefix(&[VERSION])?).ok()?;
-        Some(Self { ran_alone: rest.first() == Some(&1), ..record })
+        let is_set = |at: usize| rest.get(at) == Some(&1);
+        Some(Self { ran_alone: is_set(0), is_declared: is_set(1), ..record })
     }
 }
 
@@ -178,12 +184,17 @@ mod tests {
             meta_forked_at: Some(Time::from_nanos(4)),
             members: vec![peer],
             ran_alone: false,
+            is_declared: false,
         };
         let bytes =
             [&[1], history, &[1], &id, history, &[7, 1, 1, 8, 1], &id, &[1, 1, 9, 1, 4, 1], &id]
                 .concat();
         assert_eq!(record.to_bytes(), bytes);
         assert_eq!(Record::decode(&bytes).as_ref(), Some(&record));
+
+        let declared = Record { is_declared: true, ..record.clone() };
+        assert_eq!(declared.to_bytes(), [&bytes[..], &[0, 1]].concat());
+        assert_eq!(Record::decode(&declared.to_bytes()), Some(declared));
 
         let (record, bytes) = (Record { ran_alone: true, ..record }, [&bytes[..], &[1]].concat());
         assert_eq!(record.to_bytes(), bytes);

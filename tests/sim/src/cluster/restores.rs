@@ -173,11 +173,13 @@ impl Cluster {
 
     /// Whether a declared restore allows a group's rescue. That ends when no replica has its mark.
     pub(super) fn has_declaration(&self, group: GroupId) -> bool {
-        let is_marked = |at: Machine| {
-            let mut found = self.impairment(at, group).into_iter().flat_map(|marks| &marks.found);
-            found.any(|damage| damage.file == DECLARATION)
-        };
-        self.restores.declared.contains(&group) && self.machines().into_iter().any(is_marked)
+        self.restores.declared.contains(&group)
+            && self.machines().into_iter().any(|at| self.is_declared(at, group))
+    }
+
+    fn is_declared(&self, machine: Machine, group: GroupId) -> bool {
+        let mut found = self.impairment(machine, group).into_iter().flat_map(|marks| &marks.found);
+        found.any(|damage| damage.file == DECLARATION)
     }
 
     /// Whether the harness has done anything that can give a group two histories.
@@ -221,6 +223,10 @@ impl Cluster {
         self.restores.restored.insert(machine);
         self.restores.open.insert(machine, self.generations(machine).rollbacks());
         groups.extend(self.disks[machine.0].groups());
+        if groups.iter().any(|group| self.is_declared(machine, *group)) {
+            // The snapshot was taken after a declaration, and brings its consent back.
+            self.restores.declared.extend((0..self.groups.len() as u32).map(GroupId));
+        }
         for group in groups {
             self.recount_log(machine, group);
             let members = self.voters(group);

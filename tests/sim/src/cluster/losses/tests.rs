@@ -103,13 +103,16 @@ fn a_new_member_gets_no_message_that_the_only_replica_has_given_up() {
     while !cluster.disk_mut(only).corrupt(group, Index::ZERO) {}
     cluster.note_damage(exposed);
     // A read finds the damage. The snapshot that replaces the log is slow, so the addition comes first.
-    cluster.disk_mut(only).conditions.sync = second / 2..second;
+    let usual_sync =
+        std::mem::replace(&mut cluster.disk_mut(only).conditions.sync, second / 2..second);
     let store = cluster.disk(only).store(group).unwrap();
     let first = *store.messages().keys().find(|it| store.is_lost(**it)).unwrap();
     let read = Request::Read { first, most: 9, bytes: ByteCount::new(1 << 20) };
     cluster.call(only, group, read, second).unwrap();
     cluster.restart(other);
     cluster.change_members(group, Change::Add(other));
+    cluster.run_for(second * 10);
+    cluster.disk_mut(only).conditions.sync = usual_sync;
     cluster.settle();
     assert_eq!(cluster.violations().first().map(ToString::to_string), None);
 }
