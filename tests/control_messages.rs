@@ -169,7 +169,9 @@ fn a_record_request_keeps_its_bytes() {
 
 #[test]
 fn the_messages_about_lost_parts_keep_their_bytes() {
-    use jetwake::wire::resend::{Echo, Resend, Span};
+    use jetwake::wire::resend::{Delivery, Echo, Poll, Resend, Span};
+    let poll = Poll { sent: 7, time: 8 };
+    let delivery = Delivery { poll, received: 9, at: 10 };
     let (echo, missing) = (Echo { time: 1, asked: 2 }, vec![Span { first: 3, last: 4 }]);
     for (name, message) in [
         ("request", Resend::Request { sender: peer(b'A'), echo, missing, has_heard: true }),
@@ -177,6 +179,8 @@ fn the_messages_about_lost_parts_keep_their_bytes() {
         ("unknown", Resend::Unknown),
         ("complete", Resend::Complete),
         ("refusal", Resend::Refusal { at: 6, why: "why".into() }),
+        ("poll", Resend::Poll(poll)),
+        ("delivered", Resend::Delivered { sender: peer(b'A'), delivery }),
     ] {
         assert_eq!(message.to_bytes(), corpus(&format!("resend/{name}")));
     }

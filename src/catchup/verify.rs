@@ -144,10 +144,13 @@ impl Verification {
                 unreadable(lost.damage.to_string())
             }
             (
-                Step::Receiving { response, .. },
+                Step::Receiving { response, until },
                 Event::Received { from, subject, reply, payload },
             ) if response.includes(from, &subject) => {
                 let arrival = response.handle(turn, Part { reply, payload });
+                if matches!(arrival, Arrival::Next(_) | Arrival::Held) {
+                    *until = now + turn.context.timers.catchup_silence;
+                }
                 self.handle_arrival(turn, arrival)
             }
             (Step::Receiving { response, until }, Event::DeadlineReached) => {
@@ -248,7 +251,7 @@ impl Verification {
         part: Part,
     ) -> Result<Option<Verdict>, WireError> {
         let mut next = Some(part);
-        while let (Some(Part { reply, payload }), Step::Receiving { response, until }) =
+        while let (Some(Part { reply, payload }), Step::Receiving { response, .. }) =
             (next, &mut self.step)
         {
             if is_end(&payload) {
@@ -261,7 +264,6 @@ impl Verification {
             if let Some(ack) = reply {
                 turn.send(response.server, ack, Bytes::new());
             }
-            *until = turn.context.now + turn.context.timers.catchup_start;
             next = response.pop(turn);
         }
         Ok(None)

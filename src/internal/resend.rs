@@ -3,8 +3,11 @@
 //!
 //! The server keeps each part in [`Unacked`]. The follower's [`Receiver`] holds early parts, and asks for
 //! the missing ones. The server follows each response with a marker. Only that marker, and no timeout,
-//! makes the follower ask a second time, so a slow link does not fill with copies.
+//! makes the follower ask a second time, so a slow link does not fill with copies. The server's [`Pacer`]
+//! sends all this at the link's rate.
 
+mod gauge;
+mod pacer;
 mod receiver;
 
 use alloc::collections::VecDeque;
@@ -12,6 +15,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+pub(crate) use self::pacer::{FIRST_FLIGHT, Meter, Pacer};
 pub(crate) use self::receiver::{Capacity, Held, Order, Receiver};
 use crate::subject::Subject;
 use crate::wire::resend::{Echo, Resend, Span};
@@ -102,10 +106,17 @@ impl Unacked {
     }
 
     /// The response to a request: the missing parts, and the marker.
-    pub(crate) fn respond(&self, echo: Echo, missing: &[Span]) -> Vec<Part> {
+    fn respond(&self, echo: Echo, missing: &[Span]) -> Vec<Part> {
         let mut response = self.covering(missing);
         response.push(Part { reply: None, payload: self.marker(echo) });
         response
+    }
+
+    /// Queues the response to a request. One that repeats a waiting response too often counts as lost.
+    pub(crate) fn respond_through(&self, pacer: &mut Pacer, echo: Echo, missing: &[Span]) {
+        if pacer.queued() <= self.bytes.saturating_mul(2).saturating_add(FIRST_FLIGHT) {
+            self.respond(echo, missing).into_iter().for_each(|part| pacer.push(part));
+        }
     }
 
     /// The parts that cover these positions, each at most once.

@@ -54,6 +54,8 @@ pub(super) struct Leader {
     /// Bytes of entries in the last append entry sent: the size estimate for the next one.
     last_bytes: u64,
     heartbeat_at: Time,
+    /// No catchup has a message for its link before this time.
+    paced_at: Option<Time>,
     /// The last log index at the last heartbeat, and at the one before.
     pub(super) beats: [Index; 2],
     /// While the leader's disk lags the commit index: its durable index, and the time since which
@@ -127,7 +129,16 @@ impl Leader {
     }
 
     pub(super) fn deadline(&self) -> Option<(Time, Wake)> {
-        (!self.recipients.is_empty()).then_some((self.heartbeat_at, Wake::Heartbeat))
+        match self.paced_at.filter(|at| *at < self.heartbeat_at) {
+            Some(at) => Some((at, Wake::Catchup)),
+            None => (!self.recipients.is_empty()).then_some((self.heartbeat_at, Wake::Heartbeat)),
+        }
+    }
+
+    /// The catchups that wait for their link, with the time at which it has room.
+    fn catchup_deadlines(&self) -> impl Iterator<Item = (Time, PeerId)> {
+        let peers = self.peers.iter();
+        peers.filter_map(|(peer, progress)| Some((progress.session.as_ref()?.deadline()?, *peer)))
     }
 
     pub(super) fn release_memory(&mut self) {
@@ -222,6 +233,7 @@ impl Raft {
             first_index,
             since: context.now,
             heartbeat_at: next_beat(context),
+            paced_at: None,
             beats: [first_index; 2],
             last_sent: context.now,
             announced: self.log.commit(),
@@ -401,6 +413,15 @@ impl Raft {
     }
 
     pub(super) fn leader_deadline(&mut self, context: &mut Context<'_>) {
+        while let State::Leader(leader) = &mut self.state
+            && leader.paced_at.is_some_and(|at| at <= context.now)
+        {
+            let next = leader.catchup_deadlines().min();
+            leader.paced_at = next.map(|(at, _)| at);
+            if let Some((_, peer)) = next.filter(|(at, _)| *at <= context.now) {
+                self.serve(context, peer, |_| None);
+            }
+        }
         let State::Leader(leader) = &mut self.state else { return };
         if context.now < leader.heartbeat_at {
             return;
@@ -479,6 +500,7 @@ impl Raft {
             if context.out.subscriber(&resends).is_none() {
                 context.out.subscribe(self.group, resends);
             }
+            progress.is_jetwake = from.is_some() || subject::takes_parts(&inbox);
             self.serve(context, peer, |it| it.handle_request(index, inbox));
             return Ok(());
         }
@@ -515,13 +537,21 @@ impl Raft {
         payload: &Bytes,
     ) -> Result<(), DropReason> {
         if let Some(inbox) = reply.filter(|_| Resend::is_one(payload)) {
-            let Resend::Request { sender, echo, missing, .. } = Resend::decode(payload)? else {
+            let message = Resend::decode(payload)?;
+            let (Resend::Request { sender, .. } | Resend::Delivered { sender, .. }) = message
+            else {
                 return Ok(());
             };
             let peer = self.check_follower(from, sender)?;
             let State::Leader(leader) = &mut self.state else { return Ok(()) };
             leader.heard(context.now, peer);
-            self.serve(context, peer, |it| it.resend(inbox, echo, &missing));
+            self.serve(context, peer, |catchup| match message {
+                Resend::Request { echo, missing, has_heard, .. } => {
+                    catchup.resend(inbox, echo, &missing, has_heard)
+                }
+                Resend::Delivered { delivery, .. } => catchup.delivered(&inbox, delivery),
+                _ => None,
+            });
             return Ok(());
         }
         if SnapshotTransfer::is_one(payload) && payload.len() != AppendResponse::LEN {
@@ -607,7 +637,10 @@ impl Raft {
         let State::Leader(leader) = &mut self.state else { return };
         let Some(progress) = leader.peers.get_mut(&peer) else { return };
         let (env, snapshots, loads) = (lend!(self, context), &self.snapshots, &mut self.loads);
-        let effect = step(&mut CatchupSender { env, snapshots, loads, peer, progress });
+        let mut sender = CatchupSender { env, snapshots, loads, peer, progress };
+        let effect = step(&mut sender);
+        sender.flush();
+        leader.paced_at = leader.catchup_deadlines().map(|(at, _)| at).min();
         self.perform(context, effect);
     }
 }

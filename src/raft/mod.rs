@@ -82,6 +82,7 @@ use crate::recovery::Incarnation;
 use crate::subject::{self, Subject};
 use crate::time::Time;
 use crate::wake::{Wake, earliest};
+use crate::wire::resend::Resend;
 use crate::wire::{AppendEntry, RecordRequest, WireError};
 
 use apply_progress::ApplyProgress;
@@ -382,6 +383,11 @@ impl Raft {
         } else if *subject == self.subjects.removals {
             self.handle_removal(context, from, payload)
         } else {
+            if let Some(catchup) = self.state.catchup_mut().filter(|own| own.inbox == *subject)
+                && !Resend::is_one(payload)
+            {
+                catchup.arrivals.meter.note(context.now, payload);
+            }
             self.handle_catchup_entry(context, subject, reply, payload)
         };
         while let Some(catchup) = self.state.catchup_mut()

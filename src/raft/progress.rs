@@ -31,6 +31,8 @@ pub(crate) struct Progress {
     pub(super) session: Option<Box<CatchupSession>>,
     /// The last record sent in a catchup, and the size of the window in bytes at that time.
     pub(super) last_session: (Index, u64),
+    /// Whether its last request for a catchup has shown that it is no nats-server.
+    pub(super) is_jetwake: bool,
     /// Whether the follower's last ack said that its disk is nearly full.
     pub(super) disk_full: bool,
     /// Whether the follower has asked for terms since its last acknowledgement.

@@ -138,7 +138,8 @@ fn windows_grow_with_the_round_trip() {
         println!(
             "{millis} ms each way: 16 MiB take {publishes:?} round trips, and a catchup of 32 MiB {catchup}"
         );
-        assert!(publishes[0] <= 5 && publishes[1] <= 3 && catchup <= 5);
+        // One round trip of a catchup measures its link.
+        assert!(publishes[0] <= 5 && publishes[1] <= 3 && catchup <= 6);
     }
 }
 

@@ -16,8 +16,9 @@ use jetwake::limits::Limits;
 use jetwake::memory;
 use jetwake::options::Options;
 use jetwake::stream::{Notice, Proposal, Stream};
-use jetwake::subject::Subject;
+use jetwake::subject::{Kind, Subject, sync_ack_with};
 use jetwake::time::Duration;
+use jetwake::wire::resend::{Delivery, Resend};
 use jetwake::wire::{ApiError, AppendEntryBuilder, EntryKind, StreamConfig, StreamMessage};
 
 pub(crate) use pair::{Pair, Request};
@@ -230,6 +231,24 @@ impl Replica {
     pub(crate) fn receive(&mut self, sent: &Sent) {
         let Sent { from, subject, reply, payload, .. } = sent.clone();
         self.receive_from(from, (subject, reply, payload));
+        self.confirm_polls();
+    }
+
+    /// Responds to this replica's polls, as the follower on a link without limits would.
+    fn confirm_polls(&mut self) {
+        let poll_of = |(at, sent): (usize, &Sent)| match Resend::decode(&sent.payload) {
+            Ok(Resend::Poll(poll)) => Some((at, poll)),
+            _ => None,
+        };
+        while let Some((at, poll)) = self.sent.iter().enumerate().find_map(poll_of) {
+            let Sent { to: sender, subject, .. } = self.sent.remove(at).unwrap();
+            let Some(Kind::SyncReply(token)) = Kind::borrowed(&subject) else {
+                panic!("{subject}")
+            };
+            let delivery = Delivery { poll, received: poll.sent, at: self.now.as_nanos() };
+            let payload = Resend::Delivered { sender, delivery }.to_bytes();
+            self.receive_from(sender, (sync_ack_with(token, 0), None, payload));
+        }
     }
 
     pub(crate) fn lead(&mut self) {

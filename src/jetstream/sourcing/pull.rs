@@ -34,8 +34,10 @@ const MAX_DOUBLINGS: u32 = 3;
 const MIN_TIMEOUT: Duration = Duration::from_millis(5);
 /// The bytes that the batches of all links of a stream add up to.
 const BATCHES: u64 = 8 << 20;
-/// The bytes of a batch, however many links there are.
+/// The bytes of a batch, however many links there are, and however slow the origin is.
 const MIN_BATCH: u64 = 16 << 10;
+/// The time that a batch from another node should take.
+const BATCH_TIME: Duration = Duration::from_millis(500);
 
 /// The state of a link's requests.
 #[derive(Debug, Default)]
@@ -63,12 +65,20 @@ struct Tempo {
     asked_at: Time,
     /// The longest recent time for a batch.
     response_time: Duration,
+    /// The bytes that have lately arrived within [`BATCH_TIME`].
+    batch_bytes: u64,
 }
 
 impl Tempo {
     /// Notes a response. After a repeated request, the sample is rather too long than too short.
-    fn note_batch(&mut self, now: Time, pending: u64) {
-        self.response_time = now.since(self.asked_at).max(self.response_time / 4 * 3);
+    fn note_batch(&mut self, now: Time, bytes: u64, pending: u64) {
+        let took = now.since(self.asked_at);
+        self.response_time = took.max(self.response_time / 4 * 3);
+        if pending > 0 {
+            let fitting = u128::from(bytes) * BATCH_TIME.as_nanos() / took.as_nanos().max(1);
+            // A late batch may only have been lost once.
+            self.batch_bytes = u64::try_from(fitting).unwrap_or(u64::MAX).max(self.batch_bytes / 2);
+        }
         self.has_backlog = pending > 0;
     }
 
@@ -184,7 +194,7 @@ impl Sourcing {
             holder: (own.name.clone(), link.key.clone()),
             committed: link.committed,
             newest,
-            max_bytes: (BATCHES / links.max(1) as u64).max(MIN_BATCH),
+            max_bytes: (BATCHES / links.max(1) as u64).min(pull.tempo.batch_bytes).max(MIN_BATCH),
         };
         if reports {
             // A request for no messages reports the position to all servers of the origin.
@@ -203,7 +213,10 @@ impl Sourcing {
         if let Some(timeout) =
             pull.tempo.timeout().filter(|_| pull.server.is_some_and(|it| it != groups.me))
         {
-            pull.due = pull.due.min(groups.now + timeout);
+            pull.due = groups.now + timeout.min(groups.config.timers.catchup_silence);
+        } else if let Some(timeout) = pull.tempo.timeout().filter(|_| pull.unanswered > 0) {
+            // Each repetition puts another copy of the batch on a slow link.
+            pull.due = pull.due.max(groups.now + timeout.min(groups.config.timers.catchup_silence));
         }
         pull.unanswered = pull.unanswered.saturating_add(1);
         // A local replica that has failed to respond does not keep the others from being asked.
@@ -243,7 +256,9 @@ impl Sourcing {
         let Some((link, pull)) = self.awaiting(batch.ticket) else { return };
         (pull.server, pull.due, pull.unanswered) = (Some(sender), now, 0);
         pull.report_at = now + HOLD;
-        pull.tempo.note_batch(now, batch.pending);
+        let sizes =
+            messages.iter().map(|one| one.subject.len() + one.header.len() + one.payload.len());
+        pull.tempo.note_batch(now, sizes.sum::<usize>() as u64, batch.pending);
         pull.search = None;
         for message in messages {
             if !link.is_mirror {

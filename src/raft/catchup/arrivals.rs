@@ -5,12 +5,12 @@
 
 use crate::command::Command;
 use crate::ids::{Index, PeerId};
-use crate::internal::resend::{Capacity, Order, Part, Receiver};
+use crate::internal::resend::{Capacity, Meter, Order, Part, Receiver};
 use crate::raft::snapshot::is_snapshot;
 use crate::raft::{Env, send_to};
 use crate::subject::{self, Subject};
 use crate::time::{Duration, Time};
-use crate::wire::resend::Span;
+use crate::wire::resend::{Poll, Span};
 use crate::wire::{AppendEntry, SnapshotTransfer, TransferMessage};
 
 /// Maximum early records. The default window holds fewer.
@@ -20,6 +20,7 @@ const MAX_EARLY: u64 = 1 << 16;
 #[derive(Debug)]
 pub(crate) struct Arrivals {
     pub(crate) receiver: Receiver,
+    pub(crate) meter: Meter,
     /// The request, which may be lost too.
     request: Command,
     /// The end of the log at the request.
@@ -40,7 +41,8 @@ impl Arrivals {
         round_trip: Option<Duration>,
     ) -> Self {
         let receiver = Receiver::new(now, after.next().get(), round_trip);
-        Self { receiver, request, after, end: None, probes: round_trip.is_some() }
+        let (meter, probes) = (Meter::default(), round_trip.is_some());
+        Self { receiver, meter, request, after, end: None, probes }
     }
 
     /// The argument of [`new`](Self::new) for the next request.
@@ -92,6 +94,21 @@ impl Arrivals {
 
     pub(crate) fn deadline(&self) -> Option<Time> {
         self.receiver.deadline().filter(|_| self.probes)
+    }
+
+    /// Tells the leader what has arrived.
+    pub(crate) fn respond(
+        &mut self,
+        env: &mut Env<'_>,
+        leader: PeerId,
+        inbox: &Subject,
+        poll: Poll,
+    ) {
+        // Only jetwake sends polls.
+        self.probes = true;
+        let delivered = self.meter.respond(env.now, env.view.me, poll);
+        let subject = subject::log_resends(env.view.name, leader);
+        env.out.push(send_to(leader, subject, Some(inbox.clone()), delivered));
     }
 
     /// Sends the requests that are due.

@@ -48,7 +48,7 @@ impl CatchupSender<'_, '_> {
                 // The new snapshot may be small enough for a single message.
                 return self.start(offered.from, inbox);
             }
-            self.send(inbox, self.offer(offered.snapshot));
+            self.send(self.offer(offered.snapshot));
         } else if bytes > 0 && transfer.reading < MAX_CHUNK_READS {
             transfer.reading += 1;
             let purpose = Load::CatchupChunk { peer: self.peer, snapshot: id, offset };
@@ -67,7 +67,6 @@ impl CatchupSender<'_, '_> {
         let newest = self.snapshots.newest_on_disk();
         let session = self.progress.session.as_mut()?;
         session.extend_deadline(self.env);
-        let inbox = session.inbox.clone();
         let transfer = session.transfer.as_mut()?;
         transfer.reading = transfer.reading.saturating_sub(1);
         // The bytes may belong to a newer snapshot, which is offered when the follower repeats its
@@ -80,7 +79,7 @@ impl CatchupSender<'_, '_> {
             return Some(Effect::corrupt(id.index, what));
         }
         let says = TransferMessage::Part { offset, bytes };
-        self.send(inbox, self.env.view.transfer(id, says));
+        self.send(self.env.view.transfer(id, says));
         None
     }
 

@@ -11,11 +11,12 @@ use bytes::Bytes;
 
 use super::arrivals::Arrivals;
 use crate::ids::{Index, PeerId, Term};
+use crate::limits::Timers;
 use crate::outbox::Outbox;
 use crate::raft::snapshot::Snapshots;
 use crate::raft::{Context, Env, send_to};
 use crate::subject::Subject;
-use crate::time::Time;
+use crate::time::{Duration, Time};
 use crate::wire::AppendEntry;
 use crate::wire::resend::Resend;
 
@@ -225,7 +226,13 @@ impl ActiveCatchup {
 
     /// Notes a message from the leader.
     pub(crate) fn heard(&mut self, context: &Context<'_>, reply: Option<Subject>) {
-        (self.until, self.reply) = (context.now + context.timers.log_catchup_stall, reply);
+        (self.until, self.reply) = (context.now + self.patience(context.timers), reply);
+    }
+
+    /// The silence that counts as a stall. A leader that polls also responds to probes, so its silence
+    /// is more likely a large message on a slow link.
+    fn patience(&self, timers: &Timers) -> Duration {
+        timers.log_catchup_timeout(if self.arrivals.meter.is_polled() { u32::MAX } else { 0 })
     }
 
     /// The time of the next request for lost entries, or of the stall.
@@ -271,6 +278,13 @@ impl ActiveCatchup {
                     // The leader waits, so the last progress report or a chunk is lost.
                     self.seen = self.arrivals.after;
                     snapshots.repeat_request(env, self);
+                }
+            }
+            Resend::Poll(poll) => {
+                let is_first = !self.arrivals.meter.is_polled();
+                self.arrivals.respond(env, self.leader, &self.inbox, poll);
+                if is_first {
+                    self.until = self.until.max(env.now + self.patience(env.timers));
                 }
             }
             Resend::Unknown => {

@@ -4,6 +4,7 @@
 //! Each session has its own window and never blocks the others. The window starts small and doubles
 //! with each progress report, up to `Limits::log_catchup_in_flight`, so little is wasted on a
 //! follower that keeps restarting its catchup. It is larger if the measured [`Window`] is.
+//! A [`Pacer`] sends the window to a jetwake follower at the link's rate.
 //! nats-server sends no progress reports, but requests
 //! a new catchup after the last record it received, so the window outlives its session. Every entry
 //! carries the leader's term, so that followers ignore a deposed leader's session.
@@ -15,7 +16,7 @@ use bytes::Bytes;
 
 use super::chunks::OutgoingTransfer;
 use crate::ids::{ByteCount, Index, LoadId, PeerId, Term};
-use crate::internal::resend::{Part, Unacked};
+use crate::internal::resend::{Pacer, Part, Unacked};
 use crate::limits::Limits;
 use crate::raft::leader::append_entry_of;
 use crate::raft::progress::Progress;
@@ -24,7 +25,7 @@ use crate::raft::window::Window;
 use crate::raft::{Env, Load, Loads, Position, View, send_to};
 use crate::subject::{self, Subject};
 use crate::time::Time;
-use crate::wire::resend::{Echo, Resend, Span};
+use crate::wire::resend::{Delivery, Echo, Resend, Span};
 use crate::wire::{AppendEntry, AppendEntryBuilder, EntryKind, SnapshotRequest};
 
 /// The window, in bytes, for a follower that has not reported progress yet.
@@ -44,6 +45,8 @@ pub(crate) struct CatchupSession {
     /// The records that were sent, and are not yet durable on the follower.
     sent: Window,
     unacked: Unacked,
+    /// The messages that wait for the link; `None` if the follower may be a nats-server.
+    pacer: Option<Pacer>,
     /// Maximum bytes in flight. Once the window is at its maximum, a few records may be in flight
     /// regardless of their size.
     window: u64,
@@ -64,6 +67,11 @@ impl CatchupSession {
     /// reading for it.
     pub(crate) fn is_expired(&self, now: Time) -> bool {
         now >= self.until && !self.is_reading()
+    }
+
+    /// The time at which the link has room for the next message.
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        self.pacer.as_ref()?.deadline()
     }
 
     fn is_reading(&self) -> bool {
@@ -124,17 +132,36 @@ impl CatchupSender<'_, '_> {
         inbox: Subject,
         echo: Echo,
         missing: &[Span],
+        has_heard: bool,
     ) -> Option<Effect> {
-        let response = match self.progress.session.as_ref().filter(|it| it.inbox == inbox) {
-            // A marker would overtake the data that is being read.
-            Some(session) if missing.is_empty() && session.is_reading() => return None,
-            Some(session) => session.unacked.respond(echo, missing),
-            None => alloc::vec![Part { reply: None, payload: Resend::Unknown.to_bytes() }],
+        let Some(session) = self.progress.session.as_mut().filter(|own| own.inbox == inbox) else {
+            self.env.out.push(send_to(self.peer, inbox, None, Resend::Unknown.to_bytes()));
+            return None;
         };
-        for Part { reply, payload } in response {
-            self.env.out.push(send_to(self.peer, inbox.clone(), reply, payload));
+        // A marker would overtake the data that is being read.
+        if !missing.is_empty() || !session.is_reading() {
+            let pacer = session.pacer.get_or_insert_default();
+            pacer.note_request(has_heard);
+            session.unacked.respond_through(pacer, echo, missing);
         }
         None
+    }
+
+    /// Handles the response to a poll.
+    pub(crate) fn delivered(&mut self, inbox: &Subject, delivery: Delivery) -> Option<Effect> {
+        let session = self.progress.session.as_mut().filter(|own| own.inbox == *inbox)?;
+        session.extend_deadline(self.env);
+        session.pacer.as_mut()?.confirm(self.env.now, delivery);
+        self.send_catchup()
+    }
+
+    /// Sends the waiting messages that the link has room for.
+    pub(crate) fn flush(&mut self) {
+        let session = self.progress.session.as_deref_mut();
+        let Some(CatchupSession { pacer: Some(pacer), inbox, .. }) = session else { return };
+        while let Some(Part { reply, payload }) = pacer.pop(self.env.now) {
+            self.env.out.push(send_to(self.peer, inbox.clone(), reply, payload));
+        }
     }
 
     /// Starts a session for a follower whose log ends at `index`, sending to `inbox`.
@@ -170,6 +197,7 @@ impl CatchupSender<'_, '_> {
         }
         let window = window_after(index, self.progress.last_session, self.env.limits);
         self.progress.session = Some(Box::new(CatchupSession {
+            pacer: self.progress.is_jetwake.then(Pacer::default),
             inbox,
             from: index,
             next,
@@ -203,15 +231,20 @@ impl CatchupSender<'_, '_> {
             session.sent = Window::default();
             session.from = index;
             session.unacked = Unacked::default();
+            session.pacer = self.progress.is_jetwake.then(Pacer::default);
             session.extend_deadline(self.env);
         }
         reads
     }
 
     /// Sends a message to which the follower responds with its progress.
-    pub(super) fn send(&mut self, inbox: Subject, payload: Bytes) {
+    pub(super) fn send(&mut self, payload: Bytes) {
+        let Some(session) = self.progress.session.as_mut() else { return };
         let reply = Some(self.env.view.subjects.catchup_progress.clone());
-        self.env.out.push(send_to(self.peer, inbox, reply, payload));
+        match &mut session.pacer {
+            Some(pacer) => pacer.push(Part { reply, payload }),
+            None => self.env.out.push(send_to(self.peer, session.inbox.clone(), reply, payload)),
+        }
     }
 
     /// Sends the record or snapshot that ends at `last`, and keeps it until the follower has that.
@@ -219,8 +252,7 @@ impl CatchupSender<'_, '_> {
         let Some(session) = self.progress.session.as_mut() else { return };
         let reply = Some(self.env.view.subjects.catchup_progress.clone());
         session.unacked.keep(last.get(), Part { reply, payload: payload.clone() });
-        let inbox = session.inbox.clone();
-        self.send(inbox, payload);
+        self.send(payload);
     }
 
     /// Encodes a snapshot as one message, as nats-server does.
@@ -290,7 +322,11 @@ impl CatchupSender<'_, '_> {
             }
         }
         self.send_end_marker();
-        self.progress.session.take_if(|session| session.next > last && session.sent.records() == 0);
+        self.flush();
+        self.progress.session.take_if(|session| {
+            let has_sent_all = session.pacer.as_ref().is_none_or(Pacer::is_empty);
+            session.next > last && session.sent.records() == 0 && has_sent_all
+        });
         None
     }
 
@@ -304,9 +340,9 @@ impl CatchupSender<'_, '_> {
             return;
         }
         session.end_sent = true;
-        let (end, inbox) = (AppendEntryBuilder::new(), session.inbox.clone());
+        let end = AppendEntryBuilder::new();
         let (term, commit) = (self.env.view.term, self.env.view.log.commit());
-        self.send(inbox, end.finish(self.env.view.me, term, commit, last.term, last.index, term));
+        self.send(end.finish(self.env.view.me, term, commit, last.term, last.index, term));
     }
 
     fn send_record(&mut self, record: &Bytes) -> Option<Effect> {
@@ -340,9 +376,11 @@ impl CatchupSender<'_, '_> {
         }
         session.transfer.take_if(|transfer| index >= transfer.snapshot.index);
         session.unacked.release(index.get());
+        session.pacer.iter_mut().for_each(Pacer::note_ack);
         if session.sent.acknowledge(self.env.now, index) {
             let max = self.env.limits.log_catchup_in_flight.get();
-            session.window = session.window.saturating_mul(2).min(max);
+            let of_link = session.pacer.as_ref().and_then(Pacer::window).unwrap_or(0);
+            session.window = session.window.saturating_mul(2).max(of_link).min(max);
         }
         self.send_catchup()
     }

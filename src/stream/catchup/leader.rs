@@ -1,5 +1,5 @@
-//! Serves catchups: sends the requested messages, paced by the follower's acks, a window per
-//! catchup and the node's budget.
+//! Serves catchups: sends the requested messages, paced by the link's rate, the follower's acks,
+//! a window per catchup and the node's budget.
 //!
 //! Upstream: `handleClusterSyncRequest` and `runCatchup` in `server/jetstream_cluster.go`. Messages
 //! go to the follower's inbox, deleted ones as skips or ranges. The end marker is an empty message,
@@ -23,7 +23,7 @@ use crate::command::{Command, Destination, Report};
 use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{ByteCount, GroupId, Index, LoadId, PeerId, Sequence};
-use crate::internal::resend::Unacked;
+use crate::internal::resend::{Pacer, Unacked};
 use crate::sorted::SortedMap;
 use crate::stream::repair::fetch::{QUEUED, SALVAGE};
 use crate::subject::{self, Subject, Token};
@@ -35,6 +35,8 @@ use crate::wire::{CatchupNote, RangeDigest, SyncRequest};
 const MAX_READ: ByteCount = ByteCount::new(1 << 40);
 /// The number of requests whose copies a server recognises.
 const RECENT: usize = 32;
+/// The requests for one range that get an ordinary response.
+const PLAIN_ATTEMPTS: usize = 3;
 /// How often a salvage repeats a failed read. After that, the survivor does without this replica.
 const SALVAGE_RETRIES: u8 = 15;
 
@@ -48,6 +50,8 @@ pub struct Server {
     peers: CatchupPeers,
     /// The last requests of jetwake followers. A late copy of one is not served again.
     recent: VecDeque<Seen>,
+    /// The time until which a message for a repeated request may occupy a slow link.
+    blind_until: Time,
 }
 
 /// What identifies a request. A follower that restarts with the same seed repeats its tokens.
@@ -91,6 +95,7 @@ impl Server {
             reads: SortedMap::new(),
             peers: CatchupPeers::default(),
             recent: VecDeque::new(),
+            blind_until: Time::ZERO,
         }
     }
 
@@ -156,8 +161,8 @@ impl Server {
             own.filter(|it| context.out.subscriber(&subject::sync_ack_wildcard(*it)).is_none());
         let token = own.unwrap_or_else(|| context.random.inbox_token());
         let is_kept = own.is_some() && first < last;
-        let previous = self.recent.iter().find(|it| it.peer == peer);
-        let is_cautious = is_kept && previous.is_some_and(|it| it.first == first);
+        let pacer =
+            if own.is_some() { self.pacer_for(context, peer, first) } else { Pacer::default() };
         if let Some(seen) = seen {
             self.recent.truncate(RECENT - 1);
             self.recent.push_front(seen);
@@ -184,7 +189,7 @@ impl Server {
             unacked: own.map(|_| Unacked::default()),
             is_kept,
             is_digest_only: request.is_for_digest_only(),
-            is_cautious,
+            pacer,
             has_asked: false,
             messages: 0,
             // A follower that receives nothing for this long retries with a new inbox.
@@ -200,6 +205,20 @@ impl Server {
             format!("requested messages {}..={}", request.first, request.last),
         );
         self.applied(context, reach)
+    }
+
+    /// The pacer for a request. If a follower keeps repeating that, the link may be too slow for its
+    /// first timeout. It then gets one message in each `catchup_silence`, until it responds to a poll.
+    fn pacer_for(&mut self, context: &Context<'_>, peer: Option<PeerId>, first: Sequence) -> Pacer {
+        let earlier = self.recent.iter().filter(|seen| seen.peer == peer);
+        if earlier.take_while(|seen| seen.first == first).count() < PLAIN_ATTEMPTS {
+            return Pacer::default();
+        }
+        let is_due = context.now >= self.blind_until;
+        if is_due {
+            self.blind_until = context.now + context.timers.catchup_silence;
+        }
+        Pacer::cautious(is_due.into())
     }
 
     /// Starts the catchups that waited for the stream to apply more.
@@ -323,7 +342,7 @@ impl Server {
         // An ack whose byte count matches nothing that was sent is invalid, and frees nothing.
         let Some(place) = serving.sent.iter().position(|run| run.name == bytes) else { return };
         serving.hear(context);
-        serving.is_cautious = false;
+        serving.pacer.note_ack();
         // A follower stores in order, so an ack also stands for the earlier ones.
         for Run { bytes, messages, last, .. } in serving.sent.drain(..=place) {
             if let Some(unacked) = &mut serving.unacked {
@@ -341,10 +360,15 @@ impl Server {
     fn handle_resend(&mut self, context: &mut Context<'_>, token: Token, payload: &Bytes) {
         match (Resend::decode(payload), self.serving.get_mut(&token)) {
             (Ok(Resend::Request { echo, missing, has_heard, .. }), Some(serving)) => {
+                serving.pacer.note_request(has_heard);
                 serving.resend(context, echo, &missing);
-                if has_heard && core::mem::take(&mut serving.is_cautious) {
-                    self.advance(context, token);
-                }
+                self.advance(context, token);
+            }
+            (Ok(Resend::Delivered { delivery, .. }), Some(serving)) => {
+                serving.pacer.confirm(context.now, delivery);
+                serving.has_asked = true;
+                serving.hear(context);
+                self.advance(context, token);
             }
             // Before the first message, the follower's request may only have been overtaken.
             (Ok(Resend::Request { sender, has_heard: true, .. }), None) => {
@@ -362,17 +386,21 @@ impl Server {
         }
     }
 
-    /// The earliest timeout of a catchup.
+    /// The earliest timeout of a catchup, or the time of its next message.
     pub fn deadline(&self) -> Option<Time> {
-        self.serving.values().map(|serving| serving.until).min()
+        self.serving.values().map(Serving::deadline).min()
     }
 
     fn tokens(&self, is_wanted: impl Fn(&Serving) -> bool) -> VecDeque<Token> {
         self.serving.iter().filter(|(_, it)| is_wanted(it)).map(|(token, _)| *token).collect()
     }
 
-    /// Ends the catchups that have timed out.
+    /// Sends the messages that are due, and ends the catchups that have timed out.
     pub fn handle_deadline(&mut self, context: &mut Context<'_>) {
+        let is_due = |at: Time| context.now >= at;
+        for token in self.tokens(|serving| serving.pacer.deadline().is_some_and(is_due)) {
+            self.advance(context, token);
+        }
         for token in self.tokens(|serving| context.now >= serving.until) {
             let Some(serving) = self.serving.get_mut(&token) else { continue };
             if serving.phase == Phase::Backoff {
@@ -407,14 +435,18 @@ impl Server {
         self.end(context, token, "sent a new request");
     }
 
-    /// Starts the next read if the window and budget allow, or marks the catchup as ending.
+    /// Sends what the link has room for. Then starts the next read if the window and budget allow, or
+    /// marks the catchup as ending.
     fn advance(&mut self, context: &mut Context<'_>, token: Token) {
         let Some(serving) = self.serving.get_mut(&token) else { return };
+        serving.flush(context);
         if serving.phase != Phase::Paused {
             return;
         }
         if serving.next > serving.last {
-            serving.phase = Phase::Ending;
+            if serving.pacer.is_empty() {
+                serving.phase = Phase::Ending;
+            }
             return;
         }
         if serving.is_queued_salvage() {
@@ -422,10 +454,11 @@ impl Server {
         }
         let limits = context.limits;
         let (bytes, in_flight) = (limits.load.min(MAX_READ), serving.charge.bytes());
-        let share = if serving.is_cautious { 0 } else { limits.stream_catchup_bytes.get() };
+        let share = limits.stream_catchup_bytes.get();
         inject_bug!(limits, CatchupTakesWholeBudget, share = u64::MAX);
         let full = in_flight > 0 && in_flight.saturating_add(bytes.get()) > share
-            || serving.messages >= limits.stream_catchup_messages;
+            || serving.messages >= limits.stream_catchup_messages
+            || serving.pacer.queued() > bytes.get();
         if full || !context.budget.try_add((self.group, token), &mut serving.charge, bytes.get()) {
             if serving.is_queued_salvage() {
                 serving.push(context, None, Bytes::from_static(QUEUED));

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crate::canary::inject_bug;
 use crate::command::{Command, Destination};
 use crate::ids::{PeerId, Sequence};
-use crate::internal::resend::{Capacity, Order, Part, Receiver};
+use crate::internal::resend::{Capacity, Meter, Order, Part, Receiver};
 use crate::limits::Limits;
 use crate::stream::turn::Turn;
 use crate::subject::{self, Kind, Subject, Token};
@@ -22,6 +22,8 @@ use crate::wire::{CatchupNote, CatchupState, DeleteRange, Op, StreamMessageView,
 
 /// The least round trips of silence after which a gap ends the response.
 const GAP_ROUND_TRIPS: u32 = 8;
+/// The same in multiples of the longest time that a message has taken.
+const GAP_PAUSES: u32 = 4;
 /// The divisor of `catchup_retry` for that silence, if the server sends nothing again.
 const WITHOUT_RESENDS: u32 = 20;
 /// The divisor of the heartbeat interval for the round trip, until a response shows it.
@@ -42,7 +44,7 @@ pub(crate) enum Arrival {
     /// The next message, or one that belongs nowhere and that the caller refuses.
     /// [`Response::pop`] returns those that have waited for it.
     Next(Part),
-    /// A new message that must wait for earlier ones.
+    /// A new message that must wait for earlier ones, or the first sign that messages are on their way.
     Held,
     /// The server has nothing on its way, and may be waiting for a lost ack.
     Idle,
@@ -72,6 +74,7 @@ pub(crate) struct Response {
     /// The silence after which a gap ends the response.
     patience: Duration,
     receiver: Receiver,
+    meter: Meter,
     /// The position at which the server has given up, with its reason.
     refusal: Option<(u64, String)>,
     /// The time at which the server has said that it does not know the catchup.
@@ -103,6 +106,7 @@ impl Response {
             resends: round_trip.and(Some(true)),
             patience: turn.context.timers.catchup_retry,
             receiver: Receiver::new(turn.context.now, range.first, round_trip),
+            meter: Meter::default(),
             refusal: None,
             dropped_at: None,
         }
@@ -122,8 +126,9 @@ impl Response {
     pub(crate) fn handle(&mut self, turn: &mut Turn<'_, '_>, part: Part) -> Arrival {
         let (now, limits) = (turn.context.now, turn.context.limits);
         if Resend::is_one(&part.payload) {
-            return self.handle_notice(now, &part.payload);
+            return self.handle_notice(turn, &part.payload);
         }
+        self.meter.note(now, &part.payload);
         if let Some(reply) = &part.reply {
             let kind = Kind::borrowed(reply);
             self.resends =
@@ -142,8 +147,15 @@ impl Response {
         }
     }
 
-    fn handle_notice(&mut self, now: Time, payload: &Bytes) -> Arrival {
+    fn handle_notice(&mut self, turn: &mut Turn<'_, '_>, payload: &Bytes) -> Arrival {
+        let now = turn.context.now;
         match Resend::decode(payload) {
+            Ok(Resend::Poll(poll)) => {
+                let is_first = !self.meter.is_polled();
+                let delivered = self.meter.respond(now, turn.peers.me, poll);
+                self.send(turn, delivered);
+                if is_first { Arrival::Held } else { Arrival::Ignored }
+            }
             Ok(Resend::Marker { echo, sent }) => {
                 let is_idle = self.receiver.handle_marker(now, echo, sent);
                 if is_idle { Arrival::Idle } else { Arrival::Ignored }
@@ -185,9 +197,10 @@ impl Response {
         request.into_iter().chain(self.breaks_at()).min()
     }
 
-    /// Notes whether the follower holds back acks. The server's silence then shows no loss.
+    /// Notes whether the follower holds back acks. The server's silence then shows no loss, unless it
+    /// paces its messages, and so may have overrun the link.
     pub(crate) fn set_owes_acks(&mut self, now: Time, owes_acks: bool) {
-        if owes_acks && !self.receiver.has_gap() {
+        if owes_acks && !self.receiver.has_gap() && !self.meter.is_polled() {
             self.receiver.rest();
         } else if self.receiver.heard().is_some() {
             self.receiver.resume(now);
@@ -211,7 +224,8 @@ impl Response {
         }
         let heard = heard.filter(|_| self.receiver.has_gap())?;
         let share = if self.resends == Some(false) { WITHOUT_RESENDS } else { 1 };
-        Some(heard + (self.patience / share).max(round_trip * GAP_ROUND_TRIPS))
+        let measured = (round_trip * GAP_ROUND_TRIPS).max(self.meter.longest_pause() * GAP_PAUSES);
+        Some(heard + (self.patience / share).max(measured))
     }
 
     /// Returns `Some` if the caller must send a new request.

@@ -12,7 +12,7 @@ use crate::command::{Command, Destination};
 use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{Index, PeerId, Sequence};
-use crate::internal::resend::{Bundle, End, Part, Unacked};
+use crate::internal::resend::{Bundle, End, FIRST_FLIGHT, Pacer, Part, Unacked};
 use crate::limits::Limits;
 use crate::subject::{self, Subject, Token};
 use crate::time::Time;
@@ -51,10 +51,9 @@ pub(super) struct Serving {
     /// Whether they stay after the end marker. A request for a single message is repeated instead.
     pub(super) is_kept: bool,
     pub(super) is_digest_only: bool,
-    /// Whether the follower has requested this range before, and has yet to show that the response reaches it.
-    /// The earlier response may still fill a slow link, so only one read is in flight.
-    pub(super) is_cautious: bool,
-    /// Whether the follower has asked for lost messages, and so will also report the end.
+    /// The messages that wait for the link to a jetwake follower.
+    pub(super) pacer: Pacer,
+    /// Whether the follower has asked for lost messages or responded to a poll, and so will also report the end.
     pub(super) has_asked: bool,
     pub(super) messages: u64,
     /// The time at which the catchup times out.
@@ -130,17 +129,17 @@ impl Serving {
     pub(super) fn hear(&mut self, context: &Context<'_>) {
         self.until = match self.phase {
             Phase::Backoff => self.until,
-            Phase::Ended if !self.has_asked => context.now + context.timers.catchup_start,
+            Phase::Ended if !self.has_asked && self.pacer.is_empty() => {
+                context.now + context.timers.catchup_start
+            }
             _ => context.now + context.timers.catchup_silence,
         };
     }
 
     /// Responds to a request for lost messages.
-    pub(super) fn resend(&mut self, context: &mut Context<'_>, echo: Echo, missing: &[Span]) {
+    pub(super) fn resend(&mut self, context: &Context<'_>, echo: Echo, missing: &[Span]) {
         let Some(unacked) = &self.unacked else { return };
-        for Part { reply, payload } in unacked.respond(echo, missing) {
-            self.push(context, reply, payload);
-        }
+        unacked.respond_through(&mut self.pacer, echo, missing);
         self.has_asked = true;
         if !missing.is_empty() || self.phase == Phase::Ended {
             self.hear(context);
@@ -152,7 +151,11 @@ impl Serving {
         if let Some(unacked) = &mut self.unacked {
             unacked.keep(self.next.get(), Part { reply: None, payload: payload.clone() });
         }
-        self.push(context, None, payload);
+        match self.pacer.is_empty() {
+            true => self.push(context, None, payload),
+            false => self.pacer.push(Part { reply: None, payload }),
+        }
+        self.flush(context);
         self.phase = Phase::Ended;
         self.hear(context);
     }
@@ -175,7 +178,10 @@ impl Serving {
         let result = self.send_read(&mut sending, messages, next);
         let (buffer, mut rest, mut start) = (sending.buffer.freeze(), &sending.queued[..], 0);
         while !rest.is_empty() {
-            let short = rest.partition_point(|it| it.end.offset - start < ACK_EVERY);
+            // The ack of the first flight shows whether the follower ignores polls.
+            let is_first = self.total == 0 && self.unacked.is_some();
+            let bytes = if is_first { FIRST_FLIGHT as usize } else { ACK_EVERY };
+            let short = rest.partition_point(|it| it.end.offset - start < bytes);
             let (run, later) = rest.split_at(rest.len().min(short + 1));
             let end = run[run.len() - 1].end;
             self.send_run(context, token, buffer.slice(start..end.offset), start, run);
@@ -273,13 +279,23 @@ impl Serving {
         context.budget.add(&mut self.charge, bytes);
         let ends = run.iter().map(|it| End { offset: it.end.offset - start, ..it.end }).collect();
         let bundle = Bundle { payloads, ends, reply: Some(subject::sync_ack_with(token, name)) };
-        for number in 0..run.len() {
-            let Part { reply, payload } = bundle.part(number);
+        let parts = (0..run.len()).map(|number| bundle.part(number));
+        let Some(unacked) = &mut self.unacked else {
+            return parts.for_each(|Part { reply, payload }| self.push(context, reply, payload));
+        };
+        parts.for_each(|part| self.pacer.push(part));
+        unacked.keep_bundle(bundle);
+    }
+
+    /// Sends the waiting messages that the link has room for.
+    pub(super) fn flush(&mut self, context: &mut Context<'_>) {
+        while let Some(Part { reply, payload }) = self.pacer.pop(context.now) {
             self.push(context, reply, payload);
         }
-        if let Some(unacked) = &mut self.unacked {
-            unacked.keep_bundle(bundle);
-        }
+    }
+
+    pub(super) fn deadline(&self) -> Time {
+        self.pacer.deadline().map_or(self.until, |paced| paced.min(self.until))
     }
 
     pub(super) fn push(&self, context: &mut Context<'_>, reply: Option<Subject>, payload: Bytes) {

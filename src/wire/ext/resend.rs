@@ -1,4 +1,4 @@
-//! The messages with which a follower recovers the lost parts of a catchup.
+//! The messages with which a follower recovers the lost parts of a catchup, and a server measures its link.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -35,6 +35,26 @@ pub struct Echo {
     pub asked: u64,
 }
 
+/// A server's state at a poll, which the follower returns unchanged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Poll {
+    /// The bytes that the server has sent before the poll.
+    pub sent: u64,
+    /// The server's time, in nanoseconds.
+    pub time: u64,
+}
+
+/// What has reached a follower before a poll.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Delivery {
+    /// The poll.
+    pub poll: Poll,
+    /// The bytes that have arrived, copies included.
+    pub received: u64,
+    /// The follower's time in nanoseconds at the last of them, or at the poll if none is new.
+    pub at: u64,
+}
+
 /// A message between the two sides of a catchup, besides its parts and acks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -67,6 +87,15 @@ pub enum Resend {
         at: u64,
         /// The reason.
         why: String,
+    },
+    /// From the server: say what has arrived. It sends at the rate that the responses show.
+    Poll(Poll),
+    /// From the follower: the response to a poll. It acknowledges nothing.
+    Delivered {
+        /// The follower.
+        sender: PeerId,
+        /// What has arrived.
+        delivery: Delivery,
     },
 }
 
@@ -105,6 +134,12 @@ impl fmt::Display for Resend {
             Self::Complete => f.write_str("has received the whole catchup"),
             Self::Refusal { at, why } => {
                 write!(f, "cannot serve the catchup from {at} on: {}", why.escape_debug())
+            }
+            Self::Poll(Poll { sent, .. }) => {
+                write!(f, "asks how many of {sent} bytes have arrived")
+            }
+            Self::Delivered { delivery: Delivery { poll, received, .. }, .. } => {
+                write!(f, "has received {received} of {} bytes", poll.sent)
             }
         }
     }

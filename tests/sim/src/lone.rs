@@ -31,6 +31,7 @@ use jetwake::sorted::SortedMap;
 use jetwake::subject::{self, Subject};
 use jetwake::time::{Duration, Time};
 use jetwake::wire::control::Channel;
+use jetwake::wire::resend::{Delivery, Poll, Resend};
 use jetwake::wire::{AppendEntry, AppendResponse, VoteRequest, VoteResponse};
 
 use crate::network::{Subscriptions, is_literal};
@@ -64,6 +65,8 @@ pub struct Lone {
     append_replies: Option<Subject>,
     vote_replies: Option<Subject>,
     catchup_progress: Option<Subject>,
+    /// The polls that await a response, each with its follower and inbox.
+    polls: VecDeque<(PeerId, Subject, Poll)>,
     sent: Vec<Sent>,
     applied: Vec<Applied>,
     reports: Vec<Report>,
@@ -144,6 +147,7 @@ impl Lone {
             append_replies: None,
             vote_replies: None,
             catchup_progress: None,
+            polls: VecDeque::new(),
             sent: Vec::new(),
             applied: Vec::new(),
             reports: Vec::new(),
@@ -192,9 +196,20 @@ impl Lone {
             while let Some(command) = self.node.poll() {
                 self.perform(command);
             }
-            let Some(event) = self.disk.next_event() else { return };
+            let Some(event) = self.confirm_poll().or_else(|| self.disk.next_event()) else {
+                return;
+            };
             self.node.handle(self.now, event);
         }
+    }
+
+    /// Responds to the next poll of a catchup, as the follower on a link without limits would.
+    fn confirm_poll(&mut self) -> Option<Event> {
+        let subject = self.catchup_progress.clone()?;
+        let (sender, inbox, poll) = self.polls.pop_front()?;
+        let delivery = Delivery { poll, received: poll.sent, at: self.now.as_nanos() };
+        let payload = Resend::Delivered { sender, delivery }.to_bytes();
+        Some(Event::Received { from: Some(sender), subject, reply: Some(inbox), payload })
     }
 
     fn perform(&mut self, command: Command) {
@@ -244,6 +259,10 @@ impl Lone {
         // The test plays the members of a group, and pulses pass between their servers.
         if self.setup.is_some() && Channel::of(subject.as_bytes()) == Some(Channel::Pulse) {
             return;
+        }
+        if let (Destination::Peers(peers), Ok(Resend::Poll(poll))) = (&to, Resend::decode(&payload))
+        {
+            return self.polls.push_back((peers[0], subject, poll));
         }
         let message = Message::read(&subject, &payload);
         if reply.as_ref().is_some_and(subject::is_catchup_progress) {

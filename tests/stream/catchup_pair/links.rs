@@ -1,4 +1,4 @@
-//! The pair with default limits, on a link that is slow and keeps its order. It has a round trip of 30 ms.
+//! The pair with default limits, on a link that is slow and keeps its order. It usually has a round trip of 30 ms.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +18,9 @@ struct Link {
     original: Store,
     replica: Store,
     nanos_per_byte: u64,
+    latency: Duration,
+    /// The bytes that may wait for the link. It drops the leader's messages beyond them.
+    queue: u64,
     /// The time at which the leader's queue is empty.
     free_at: Time,
     /// The messages by their arrival and number, each with whether the leader gets it.
@@ -45,11 +48,16 @@ fn start_follower(now: Time, store: &Store, snapshot: &Snapshot) -> Follower {
 
 impl Link {
     fn new(messages: u64, megabits: u64) -> Self {
+        Self::of(messages, PAYLOAD, megabits * 125_000)
+    }
+
+    fn of(messages: u64, payload: usize, bytes_per_second: u64) -> Self {
         let (first, last) = (Sequence::new(1), Sequence::new(messages));
         let state = StreamState { messages, first, last, ..StreamState::default() };
         let snapshot = Snapshot::new(Index::new(5), Term::new(1), state);
         let (now, mut original, replica) = (Time::ZERO, Store::default(), Store::default());
-        let stored = |sequence| (Sequence::new(sequence), message(sequence, &[7; PAYLOAD]));
+        let record = message(1, &vec![7; payload]);
+        let stored = |sequence| (Sequence::new(sequence), record.clone());
         original.messages = (1..=messages).map(stored).collect();
         Self {
             now,
@@ -58,7 +66,9 @@ impl Link {
             snapshot,
             original,
             replica,
-            nanos_per_byte: 8000 / megabits,
+            nanos_per_byte: 1_000_000_000 / bytes_per_second,
+            latency: LATENCY,
+            queue: u64::MAX,
             free_at: now,
             flying: BTreeMap::new(),
             count: 0,
@@ -76,6 +86,9 @@ impl Link {
         } else {
             self.sent += 1;
             self.bytes += payload.len();
+            if self.free_at.since(self.now).as_nanos() as u64 / self.nanos_per_byte > self.queue {
+                return;
+            }
             let transmission = Duration::from_nanos(self.nanos_per_byte * payload.len() as u64);
             self.free_at = self.free_at.max(self.now) + transmission;
             self.free_at
@@ -83,7 +96,7 @@ impl Link {
         if to_leader || !self.lost.contains(&self.sent) {
             self.count += 1;
             let event = Event::Received { from: None, subject, reply, payload };
-            self.flying.insert((departure + LATENCY, self.count), (to_leader, event));
+            self.flying.insert((departure + self.latency, self.count), (to_leader, event));
         }
     }
 
@@ -130,7 +143,11 @@ impl Link {
 
     fn assert_done_within(&mut self, limit: Duration) {
         assert_eq!(self.run(limit), Status::Done);
-        assert!(self.replica.messages == self.original.messages);
+        // The sequence follows the first byte, and a stored record has the proposed one.
+        let bodies = |store: &Store| -> Vec<_> {
+            store.messages.iter().map(|(at, record)| (*at, record.slice(9..))).collect()
+        };
+        assert!(bodies(&self.replica) == bodies(&self.original));
     }
 }
 
@@ -176,4 +193,43 @@ fn a_follower_gets_the_lost_messages_before_one_that_the_leader_refuses() {
     assert!(matches!(link.run(SECOND * 60), Status::Failed(why) if why.contains("message 900")));
     assert_eq!(link.replica.messages.len(), 899);
     assert!(link.bytes < 920 * PAYLOAD, "{}", link.bytes);
+}
+
+#[test]
+fn a_copy_fits_a_link_that_drops_what_overflows_its_queue() {
+    let copies = [(1000, 1000), (1000, 20_000), (20_000, 100), (1000, 200_000)];
+    let mut misses = Vec::new();
+    for (messages, payload) in copies {
+        for rate in [40_000, 1_000_000, 10_000_000, 100_000_000] {
+            for (queue, millis) in [(16 << 10, 1), (128 << 10, 1), (128 << 10, 50), (4 << 20, 15)] {
+                let latency = Duration::from_millis(millis);
+                let mut link = Link { queue, latency, ..Link::of(messages, payload, rate) };
+                link.assert_done_within(SECOND * 36_000);
+                let bytes: usize = link.original.messages.values().map(Bytes::len).sum();
+                let ideal = bytes as f64 / rate as f64 + 2.0 * latency.as_secs_f64();
+                let time = link.now.since(Time::ZERO).as_secs_f64() / ideal;
+                let offered = link.bytes as f64 / bytes as f64;
+                let case = format!("{messages} of {payload} B, {rate} B/s, {queue} B, {millis} ms");
+                println!("{case}: {offered:.2} times the bytes, {time:.2} times the time");
+                misses.extend((offered > 1.5 || time > 2.0).then_some((case, offered, time)));
+            }
+        }
+    }
+    assert_eq!(misses, []);
+}
+
+#[test]
+fn a_copy_ends_on_a_link_that_carries_one_message_within_the_longest_timeout() {
+    for (messages, payload, rate) in [(8, 1_000_000, 40_000), (30, 100_000, 40_000), (3, 2500, 100)]
+    {
+        for restarts in [false, true] {
+            println!("{messages} of {payload} B, {rate} B/s, restart: {restarts}");
+            let mut link = Link::of(messages, payload, rate);
+            if restarts {
+                link.run(SECOND * 27);
+                link.follower = start_follower(link.now, &link.replica, &link.snapshot);
+            }
+            link.assert_done_within(SECOND * 1200);
+        }
+    }
 }
