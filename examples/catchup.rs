@@ -6,7 +6,7 @@ use jetwake::bytes::Bytes;
 use jetwake::catchup::{Config, Follower, Leader, Snapshot, Status};
 use jetwake::command::StoreChange;
 use jetwake::event::{Opened, StoredMessage};
-use jetwake::ids::{Index, PeerId, Sequence, Term};
+use jetwake::ids::{ByteCount, Index, PeerId, Sequence, Term};
 use jetwake::wire::{StreamMessageView, StreamState};
 use jetwake::{Command, Event, GroupName, Time};
 
@@ -43,8 +43,8 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     for sequence in (1..=1000).map(Sequence::new) {
         original.insert(sequence, StreamMessageView { sequence, ..order }.to_bytes()?);
     }
-    let (first, last) = (Sequence::new(1), Sequence::new(1000));
-    let state = StreamState { messages: 1000, first, last, ..StreamState::default() };
+    let sizes = original.iter().map(|(at, record)| (*at, ByteCount::new(record.len() as u64)));
+    let state = StreamState::of_messages(sizes, Sequence::new(1000))?;
     let snapshot = Snapshot::new(Index::new(7), Term::new(1), state);
 
     let (name, [n1, n2]) = (GroupName::new("ORDERS")?, ["n1", "n2"].map(PeerId::from_name));

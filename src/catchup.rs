@@ -28,14 +28,16 @@
 //!   After a crash, a new follower continues from the store.
 //! * It holds up to one window of early messages, and the leader sends only the lost ones again.
 //! * [`Status::Done`] means that the stores agree. The two compare digests of the messages that the
-//!   follower already had. Both read those once, with a round trip for each [`Limits::load`], so even a
+//!   follower had before its last request, which another source may have sent.
+//!   Both read those once, with a round trip for each [`Limits::load`], so even a
 //!   complete store needs the leader. nats-server has no digests, and only the count and
 //!   the last sequence are then certain. A snapshot without any sequence accepts any later store.
-//! * It makes progress on any link that carries one message within [`Timers::catchup_start`].
+//! * It makes progress on any link that carries one message within [`Timers::catchup_silence`]. The leader
+//!   sends at the rate that it measures, so its deadline matters too.
 //! * The leader sends at most one read beyond [`Limits::stream_catchup_bytes`] without an ack.
 //! * The same seed and inputs produce the same commands, and no input causes a panic.
 //!
-//! The transport must not alter messages. Of the new ones, the leader's digest covers only the last request.
+//! The transport must not alter messages.
 
 mod follower;
 mod leader;
@@ -91,7 +93,7 @@ pub struct Snapshot {
     pub index: Index,
     /// Its term.
     pub term: Term,
-    /// The stream's counters and deleted sequences.
+    /// The stream's counters and deleted sequences. See [`StreamState::of_messages`].
     pub state: StreamState,
 }
 

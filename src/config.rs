@@ -60,9 +60,9 @@ pub enum GroupKind {
 }
 
 /// The settings of a member of the meta group.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetaConfig {
-    /// The cluster name. Streams whose placement names no cluster are placed in this one.
+    /// The cluster name. Streams whose placement names no cluster are placed in this one. Default: `jetwake`.
     pub cluster: String,
     /// A tag prefix: the replicas of a stream must be on servers that differ in the tag with this
     /// prefix. Empty disables the rule.
@@ -74,6 +74,17 @@ pub struct MetaConfig {
     /// Limits for all consumers. A request that exceeds one is rejected with nats-server's error
     /// for that limit.
     pub consumers: ConsumerBounds,
+}
+
+impl Default for MetaConfig {
+    fn default() -> Self {
+        Self {
+            cluster: "jetwake".into(),
+            unique_tag: String::new(),
+            most_replicated_assets: 0,
+            consumers: ConsumerBounds::default(),
+        }
+    }
 }
 
 /// The server's or account's limits on consumers. Zero means unlimited.

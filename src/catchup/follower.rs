@@ -39,7 +39,7 @@ pub struct Follower {
     inherited: Option<Inherited>,
 }
 
-/// The messages that the store had at the start.
+/// The messages that the store had before its last request. They may be of another source.
 #[derive(Debug)]
 struct Inherited {
     /// The last one within the snapshot, or zero.
@@ -149,6 +149,9 @@ impl Follower {
                     *inherited = None;
                 } else if let Some(inherited) = inherited {
                     inherited.route = transfer.route;
+                    if next.is_some() {
+                        inherited.last = inherited.last.max(transfer.uncompared);
+                    }
                 }
                 next
             }

@@ -1,13 +1,16 @@
 //! Client requests.
 
-use alloc::string::String;
+use alloc::format;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::Routed;
 use crate::ids::{ByteCount, PeerId, Sequence};
+use crate::wire::{ConsumerConfig, StreamConfig};
 
 /// A client's request to a group, on the node that the client is connected to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -167,6 +170,41 @@ pub enum Request {
         /// As in `Rescue`.
         group: Option<String>,
     },
+}
+
+/// Requests to the meta group. Each is an [`Api`](Self::Api) request in the global account.
+impl Request {
+    /// Creates a stream. Repeating the request is no error.
+    pub fn create_stream(config: &StreamConfig) -> Self {
+        Self::api(&format!("STREAM.CREATE.{}", config.name), json!(config).to_string())
+    }
+
+    /// Replaces the configuration of a stream.
+    pub fn update_stream(config: &StreamConfig) -> Self {
+        Self::api(&format!("STREAM.UPDATE.{}", config.name), json!(config).to_string())
+    }
+
+    /// Deletes a stream with its messages and consumers.
+    pub fn delete_stream(name: &str) -> Self {
+        Self::api(&format!("STREAM.DELETE.{name}"), String::new())
+    }
+
+    /// Creates or updates a consumer. The configuration needs a `durable_name` or a `name`.
+    pub fn create_consumer(stream: &str, config: &ConsumerConfig) -> Self {
+        let name = if config.name.is_empty() { &config.durable_name } else { &config.name };
+        let request = json!({ "stream_name": stream, "config": config }).to_string();
+        Self::api(&format!("CONSUMER.CREATE.{stream}.{name}"), request)
+    }
+
+    /// Deletes a consumer.
+    pub fn delete_consumer(stream: &str, name: &str) -> Self {
+        Self::api(&format!("CONSUMER.DELETE.{stream}.{name}"), String::new())
+    }
+
+    fn api(subject: &str, payload: String) -> Self {
+        let (subject, payload) = (format!("$JS.API.{subject}").into(), payload.into());
+        Self::Api { client: Bytes::new(), subject, payload }
+    }
 }
 
 impl Request {

@@ -136,6 +136,8 @@ pub(crate) struct ClientLink {
     pub(super) name: String,
     /// Whether the node serves clients.
     pub(crate) enabled: bool,
+    /// See [`ClientEvent::OnlyRelay`](crate::event::ClientEvent::OnlyRelay).
+    pub(crate) is_only_for_relay: bool,
     /// Whether the connection is a leaf connection, which can deliver to consumers.
     pub(crate) leaf: bool,
     /// See [`ClientEvent::Importing`](crate::event::ClientEvent::Importing).

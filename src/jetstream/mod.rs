@@ -36,6 +36,7 @@ use crate::groups::Groups;
 use crate::groups::siblings::{owns, pass_on};
 use crate::ids::{GroupId, PeerId};
 use crate::internal::client_link::{API, INBOX, Route};
+use crate::options::ClientOptions;
 use crate::options::ServerOptions;
 use crate::stream::Trace;
 use crate::time::Time;
@@ -73,6 +74,14 @@ impl JetStream {
         }
     }
 
+    /// Opens a connection that leads to no server, for the relay's pulls and acks.
+    fn serve_only_relay(&mut self, groups: &mut Groups) {
+        groups.pace.options.clients = Some(ClientOptions::default());
+        self.start(groups);
+        groups.out.clients.is_only_for_relay = true;
+        self.set_connection(groups, Some(u32::MAX.into()));
+    }
+
     /// Brings a consumer's live info up to date, if this node delivers its messages.
     fn refresh_consumer(&mut self, groups: &mut Groups, id: GroupId) {
         self.parts.delivery.refresh_consumer(groups, &mut self.parts.link, id);
@@ -81,6 +90,9 @@ impl JetStream {
     /// Handles an event of the connection for clients.
     fn handle(&mut self, groups: &mut Groups, event: ClientEvent) {
         if !groups.out.clients.enabled {
+            if event == ClientEvent::OnlyRelay {
+                self.serve_only_relay(groups);
+            }
             return;
         }
         match event {
@@ -102,6 +114,7 @@ impl JetStream {
             | ClientEvent::EnabledAccounts(_)
             | ClientEvent::Quotas(_)
             | ClientEvent::Standalone
+            | ClientEvent::OnlyRelay
             | ClientEvent::OfAccount(..) => {}
             ClientEvent::Importing(is_importing) => {
                 groups.out.clients.is_importing = is_importing;

@@ -194,7 +194,7 @@ impl Node {
     /// Whether the node is connected to the NATS server for clients; `None` if it serves none.
     pub const fn clients_connected(&self) -> Option<bool> {
         let link = &self.pool.home.groups.out.clients;
-        if link.enabled { Some(link.max_payload().is_some()) } else { None }
+        if link.enabled && !link.is_only_for_relay { Some(link.is_connected()) } else { None }
     }
 
     /// The name of a storage limit that the node's streams have reached, so that it refuses

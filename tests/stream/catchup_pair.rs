@@ -231,6 +231,52 @@ fn a_follower_is_done_only_if_the_messages_that_it_had_are_those_of_the_leader()
 }
 
 #[test]
+fn a_follower_is_not_done_with_the_messages_of_an_earlier_source() {
+    for (earlier, status) in [(b"right", Status::Done), (b"wrong", Status::Differs)] {
+        let mut pair = Pair::new(snapshot(5, 1));
+        let right = pair.original.messages.insert(Sequence::new(3), message(3, earlier));
+        pair.exchange();
+        pair.original.messages.insert(Sequence::new(3), right.unwrap());
+        pair.leader = Leader::new(config("n1", 2), snapshot(5, 1)).unwrap();
+        assert_eq!(pair.run(), status);
+    }
+}
+
+#[test]
+fn the_state_of_a_store_has_its_holes() {
+    let state_of = |sequences: &[u64], last| {
+        let sizes = sequences.iter().map(|at| (Sequence::new(*at), ByteCount::new(10)));
+        StreamState::of_messages(sizes, Sequence::new(last))
+    };
+    for (sequences, last, first, deleted) in [
+        (&[][..], 0, 1, 0),
+        (&[], 7, 8, 0),
+        (&[1, 2, 3], 3, 1, 0),
+        (&[4, 6, 5000, 5002], 5005, 4, 4998),
+        (&[2], 1 << 50, 2, (1 << 50) - 2),
+    ] {
+        let state = state_of(sequences, last).unwrap();
+        assert_eq!((state.first.get(), state.deleted_count), (first, deleted));
+        assert_eq!(
+            (state.messages, state.bytes.get() / 10),
+            (sequences.len() as u64, state.messages)
+        );
+        let mut pair = Pair::new(snapshot(5, 1));
+        let current = Snapshot::new(Index::new(5), Term::new(1), state);
+        pair.original.messages =
+            sequences.iter().map(|at| (Sequence::new(*at), message(*at, b""))).collect();
+        pair.leader = Leader::new(config("n1", 1), current.clone()).unwrap();
+        pair.follower =
+            Follower::new(pair.now, config("n2", 2), &Opened::default(), &current).unwrap();
+        pair.follower.set_leader(pair.now, Some(PeerId::from_name("n1")));
+        assert_eq!(pair.finish(), Status::Done, "{sequences:?}");
+    }
+    for sequences in [&[0][..], &[2, 2], &[3, 2], &[9]] {
+        assert_eq!(state_of(sequences, 8).unwrap_err().field, "messages");
+    }
+}
+
+#[test]
 fn a_message_that_no_catchup_can_carry_ends_it_with_an_error() {
     let bare = StreamMessageView { payload: b"x", ..Default::default() }.to_bytes().unwrap();
     for (record, reason) in

@@ -8,6 +8,7 @@ use std::hint::black_box;
 use bytes::Bytes;
 use jetwake_peers::Cluster;
 use jetwake_peers::ours::{Handed, ThreeNodes};
+use jetwake_peers::replicas::ThreeReplicas;
 use jetwake_peers::theirs_omnipaxos::ThreeOmniPaxos;
 use jetwake_peers::theirs_raft::ThreeRaft;
 use rustix::time::{ClockId, clock_gettime};
@@ -19,8 +20,9 @@ const ROUNDS: usize = 61;
 
 type Measure = fn(&Bytes, u64) -> f64;
 
-const LIBRARIES: [(&str, Measure); 5] = [
-    ("jetwake", measure::<ThreeNodes>),
+const LIBRARIES: [(&str, Measure); 6] = [
+    ("`Replica`", measure::<ThreeReplicas>),
+    ("`Node`", measure::<ThreeNodes>),
     ("omnipaxos, serialized", measure::<ThreeOmniPaxos<true>>),
     ("raft-rs, serialized", measure::<ThreeRaft<true>>),
     ("omnipaxos", measure::<ThreeOmniPaxos<false>>),

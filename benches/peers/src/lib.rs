@@ -7,6 +7,7 @@
 //! those between servers must.
 
 pub mod ours;
+pub mod replicas;
 pub mod theirs_omnipaxos;
 pub mod theirs_raft;
 

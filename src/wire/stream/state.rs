@@ -48,6 +48,39 @@ pub struct StreamState {
 }
 
 impl StreamState {
+    /// The state of a store that has these messages, each with its size, and has assigned the
+    /// sequences up to `last`. All others count as deleted.
+    ///
+    /// # Errors
+    /// [`WireError`] unless the sequences ascend from 1 on, and end by `last`.
+    pub fn of_messages(
+        messages: impl IntoIterator<Item = (Sequence, ByteCount)>,
+        last: Sequence,
+    ) -> Result<Self, WireError> {
+        let mut state = Self { first: last.next(), last, ..Self::default() };
+        let (mut holes, mut previous) = (Holes::default(), Sequence::ZERO);
+        for (sequence, size) in messages {
+            if sequence <= previous || sequence > last {
+                let expected = "ascending sequences from 1 to the last";
+                let fault = Fault::Value { expected, found: sequence.get() };
+                return Err(WireError { format: FORMAT, field: "messages", offset: 0, fault });
+            }
+            match state.messages {
+                0 => state.first = sequence,
+                _ => holes.add(previous.next(), sequence.since(previous) - 1)?,
+            }
+            state.messages += 1;
+            state.bytes = ByteCount::new(state.bytes.get().saturating_add(size.get()));
+            previous = sequence;
+        }
+        if state.messages > 0 {
+            holes.add(previous.next(), last.since(previous))?;
+        }
+        state.deleted = holes.finish()?;
+        state.deleted_count = state.deleted.sequences();
+        Ok(state)
+    }
+
     /// Whether `bytes` is in this format rather than the legacy JSON.
     pub fn is_encoded(bytes: &[u8]) -> bool {
         matches!(bytes, [MAGIC, VERSION | WITH_SOURCES, ..])
@@ -321,5 +354,36 @@ impl DeleteBlocksBuilder {
     /// Returns the blocks without copying them.
     pub fn finish(self) -> DeleteBlocks {
         DeleteBlocks { region: self.region.freeze(), sequences: self.sequences }
+    }
+}
+
+/// Collects ascending runs of deleted sequences. Short ones share a set.
+#[derive(Debug, Default)]
+struct Holes {
+    blocks: DeleteBlocksBuilder,
+    short: SequenceSet,
+}
+
+impl Holes {
+    /// The length from which a run is a block of its own.
+    const LONG: u64 = 1024;
+
+    fn add(&mut self, first: Sequence, count: u64) -> Result<(), WireError> {
+        if count < Self::LONG {
+            self.short.insert_run(first, count);
+            return Ok(());
+        }
+        self.close_set()?;
+        self.blocks.push_run(first, count)
+    }
+
+    fn close_set(&mut self) -> Result<(), WireError> {
+        let set = core::mem::take(&mut self.short);
+        if set.is_empty() { Ok(()) } else { self.blocks.push_set(&set) }
+    }
+
+    fn finish(mut self) -> Result<DeleteBlocks, WireError> {
+        self.close_set()?;
+        Ok(self.blocks.finish())
     }
 }

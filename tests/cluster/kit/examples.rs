@@ -10,6 +10,8 @@ mod stream;
 mod threads;
 #[path = "../../../examples/three_nodes.rs"]
 mod three_nodes;
+#[path = "../../../examples/work_queue.rs"]
+mod work_queue;
 
 use std::collections::VecDeque;
 
@@ -68,6 +70,16 @@ fn a_stream_runs_on_a_storage_of_its_own_that_conforms() {
 #[test]
 fn three_replicas_agree_after_a_crash() {
     replicas::main().unwrap();
+}
+
+#[test]
+fn the_default_setup_consumes_a_work_queue_without_a_client_connection() {
+    work_queue::main().unwrap();
+    for shards in [1, 4] {
+        let mut setup = Setup::default();
+        setup.sharding.count = shards;
+        assert_eq!(work_queue::run(&setup).unwrap(), ["wash", "dry", "fold"]);
+    }
 }
 
 #[test]

@@ -2,10 +2,8 @@
 
 use std::ops::Deref;
 
-use bytes::Bytes;
 use jetwake::event::{Address, Request};
 use jetwake::wire::{ConsumerConfig, StreamConfig};
-use serde_json::json;
 
 use super::{ConsumerHandle, GroupHandle, HandleError, StreamHandle};
 
@@ -67,7 +65,7 @@ impl JetStreamHandle {
 
     /// Creates a stream.
     pub async fn create_stream(&self, config: &StreamConfig) -> Result<StreamHandle, HandleError> {
-        self.api(format!("STREAM.CREATE.{}", config.name), json!(config).to_string()).await?;
+        self.change(Request::create_stream(config)).await?;
         Ok(self.stream(&config.name))
     }
 
@@ -82,24 +80,18 @@ impl JetStreamHandle {
         if name.is_empty() {
             return Err(HandleError::bad_request("the consumer needs a durable_name or a name"));
         }
-        let request = json!({ "stream_name": stream, "config": config }).to_string();
-        self.api(format!("CONSUMER.CREATE.{stream}.{name}"), request).await?;
+        self.change(Request::create_consumer(stream, config)).await?;
         Ok(self.consumer(stream, name))
     }
 
     /// Deletes a stream with its messages and consumers.
     pub async fn delete_stream(&self, name: &str) -> Result<(), HandleError> {
-        self.api(format!("STREAM.DELETE.{name}"), String::new()).await
+        self.change(Request::delete_stream(name)).await
     }
 
     /// Deletes a consumer.
     pub async fn delete_consumer(&self, stream: &str, name: &str) -> Result<(), HandleError> {
-        self.api(format!("CONSUMER.DELETE.{stream}.{name}"), String::new()).await
-    }
-
-    async fn api(&self, subject: String, payload: String) -> Result<(), HandleError> {
-        let (subject, payload) = (format!("$JS.API.{subject}").into(), payload.into());
-        self.change(Request::Api { client: Bytes::new(), subject, payload }).await
+        self.change(Request::delete_consumer(stream, name)).await
     }
 }
 

@@ -96,6 +96,8 @@ pub(crate) struct Follower {
     pub(crate) route: Option<Route>,
     /// Whether the last response has ended without a state, as one of nats-server does.
     pub(crate) ended_bare: bool,
+    /// The last sequence that no server's digest has covered.
+    pub(crate) uncompared: Sequence,
     pub(crate) obstacle: Obstacle,
 }
 
@@ -243,6 +245,7 @@ impl Follower {
     fn new(position: Applied, state: StreamState, now: Time) -> Self {
         Self {
             position,
+            uncompared: state.last,
             state,
             settings: None,
             log_base: None,
@@ -399,6 +402,9 @@ impl Follower {
             // If only the lost end marker was requested again, its digest does not cover the rest.
             let all = turn.contents.index.last() >= self.state.last;
             let differs = wanted == Wanted::Messages && final_state.served != self.digest;
+            if wanted == Wanted::Messages {
+                self.uncompared = self.requested_from.previous();
+            }
             // Equal counts prove nothing: a snapshot omits the messages that its writer could not read.
             if all {
                 let last = if differs { self.requested_from.previous() } else { self.state.last };
