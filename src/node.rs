@@ -150,18 +150,10 @@ impl Node {
     /// # Panics
     /// If the executor does not put every job back.
     pub fn poll_with(&mut self, executor: &mut dyn Executor) -> Option<Command> {
-        let is_unheard = |command: &mut Command| matches!(command, Command::Client(_));
-        let has_only_relay = self.pool.home.groups.out.clients.is_only_for_relay;
-        loop {
-            while has_only_relay && self.commands.pop_front_if(is_unheard).is_some() {}
-            if !self.commands.is_empty() {
-                break;
-            }
+        while self.commands.is_empty() {
             let home = &mut self.pool.home;
             home.relay.iter_mut().for_each(|it| it.intercept(&mut home.groups));
-            if has_only_relay && home.groups.out.commands.pop_front_if(is_unheard).is_some() {
-                continue;
-            } else if !home.groups.out.is_empty() {
+            if !home.groups.out.is_empty() {
                 break;
             } else if self.coordinator.is_due() {
                 self.coordinate_in_turn(Coordinator::run);

@@ -171,7 +171,7 @@ fn a_record_request_keeps_its_bytes() {
 fn the_messages_about_lost_parts_keep_their_bytes() {
     use jetwake::wire::resend::{Delivery, Echo, Poll, Resend, Span};
     let poll = Poll { sent: 7, time: 8 };
-    let delivery = Delivery { poll, received: 9, at: 10 };
+    let delivery = Delivery { poll, received: 9, at: 10, polled_at: 11 };
     let (echo, missing) = (Echo { time: 1, asked: 2 }, vec![Span { first: 3, last: 4 }]);
     for (name, message) in [
         ("request", Resend::Request { sender: peer(b'A'), echo, missing, has_heard: true }),

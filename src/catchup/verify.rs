@@ -19,6 +19,7 @@ use crate::stream::catchup::response::{Arrival, Break, Obstacle, Response, Route
 use crate::stream::contents::Contents;
 use crate::stream::repair::incomplete::Counters;
 use crate::stream::turn::Turn;
+use crate::subject::Subject;
 use crate::time::Time;
 use crate::wire::{CatchupState, Op, RangeDigest, StreamMessageView, SyncRequest, WireError};
 
@@ -72,6 +73,8 @@ pub(super) struct Verification {
     /// Whether the server has shown that it is no nats-server. Until then, a piece is one message.
     has_digests: bool,
     route: Option<Route>,
+    /// The subject of the last ack, which may be lost.
+    acked: Option<Subject>,
     /// The failed requests so far, which select the server.
     failures: usize,
     obstacle: Obstacle,
@@ -103,6 +106,7 @@ impl Verification {
             step: Step::Backoff { until: turn.context.now },
             has_digests: route.is_some(),
             route,
+            acked: None,
             failures: 0,
             obstacle: Obstacle::default(),
         };
@@ -230,6 +234,11 @@ impl Verification {
     }
 
     fn handle_arrival(&mut self, turn: &mut Turn<'_, '_>, arrival: Arrival) -> Option<Verdict> {
+        if let (Arrival::Idle, Step::Receiving { response, .. }, Some(ack)) =
+            (&arrival, &self.step, &self.acked)
+        {
+            turn.send(response.server, ack.clone(), Bytes::new());
+        }
         let Arrival::Next(part) = arrival else { return None };
         self.receive(turn, part)
             .unwrap_or_else(|error| self.back_off(turn, format!("bad catchup message: {error}")))
@@ -262,7 +271,8 @@ impl Verification {
             }
             // The store was synced before the comparison.
             if let Some(ack) = reply {
-                turn.send(response.server, ack, Bytes::new());
+                turn.send(response.server, ack.clone(), Bytes::new());
+                self.acked = Some(ack);
             }
             next = response.pop(turn);
         }

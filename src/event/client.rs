@@ -117,10 +117,4 @@ pub enum ClientEvent {
     ClusterName(String),
     /// The server is in no cluster. Like a single nats-server, it then stores a stream's placement, and ignores it.
     Standalone,
-    /// The node has no NATS connection, so its only clients are [relayed](super::Event::Relay) tasks.
-    /// It then delivers to those, and issues no [`Command::Client`](crate::command::Command::Client).
-    /// This has no effect if the [options](crate::options::Options::clients) name clients.
-    ///
-    /// [`Node::start`](crate::Node::start) sends this by itself.
-    OnlyRelay,
 }

@@ -136,7 +136,7 @@ pub(crate) struct ClientLink {
     pub(super) name: String,
     /// Whether the node serves clients.
     pub(crate) enabled: bool,
-    /// See [`ClientEvent::OnlyRelay`](crate::event::ClientEvent::OnlyRelay).
+    /// Whether the connection leads to no server, and exists only for relayed pulls and acks.
     pub(crate) is_only_for_relay: bool,
     /// Whether the connection is a leaf connection, which can deliver to consumers.
     pub(crate) leaf: bool,

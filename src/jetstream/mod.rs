@@ -36,7 +36,6 @@ use crate::groups::Groups;
 use crate::groups::siblings::{owns, pass_on};
 use crate::ids::{GroupId, PeerId};
 use crate::internal::client_link::{API, INBOX, Route};
-use crate::options::ClientOptions;
 use crate::options::ServerOptions;
 use crate::stream::Trace;
 use crate::time::Time;
@@ -71,15 +70,8 @@ impl JetStream {
                 groups.listen(Channel::Backup);
             }
             self.api.schedule_hand_over(groups);
+            groups.ids().for_each(|id| self.api.note(groups, id));
         }
-    }
-
-    /// Opens a connection that leads to no server, for the relay's pulls and acks.
-    fn serve_only_relay(&mut self, groups: &mut Groups) {
-        groups.pace.options.clients = Some(ClientOptions::default());
-        self.start(groups);
-        groups.out.clients.is_only_for_relay = true;
-        self.set_connection(groups, Some(u32::MAX.into()));
     }
 
     /// Brings a consumer's live info up to date, if this node delivers its messages.
@@ -90,9 +82,6 @@ impl JetStream {
     /// Handles an event of the connection for clients.
     fn handle(&mut self, groups: &mut Groups, event: ClientEvent) {
         if !groups.out.clients.enabled {
-            if event == ClientEvent::OnlyRelay {
-                self.serve_only_relay(groups);
-            }
             return;
         }
         match event {
@@ -114,7 +103,6 @@ impl JetStream {
             | ClientEvent::EnabledAccounts(_)
             | ClientEvent::Quotas(_)
             | ClientEvent::Standalone
-            | ClientEvent::OnlyRelay
             | ClientEvent::OfAccount(..) => {}
             ClientEvent::Importing(is_importing) => {
                 groups.out.clients.is_importing = is_importing;

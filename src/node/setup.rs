@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::config::{Config, GroupKind};
-use crate::event::{ClientEvent, Event};
+use crate::event::Event;
 use crate::ids::{ByteCount, GroupId};
 use crate::options::{Options, Sharding};
 use crate::time::Duration;
@@ -67,7 +67,6 @@ impl Setup {
         if own.clone().any(|(_, group)| matches!(group.kind, GroupKind::Meta(_))) {
             options.server.get_or_insert_default();
         }
-        let has_only_relay = options.server.is_some() && options.clients.is_none();
         let silence = self.silence.unwrap_or_else(|| config.timers.peer_silence());
         let mut events =
             Vec::from_iter((self.sharding.count != 1).then_some(Event::Shards(self.sharding)));
@@ -78,7 +77,6 @@ impl Setup {
             Event::StartRelay,
             Event::Adapt { memory_budget: self.memory_budget },
         ]);
-        events.extend(has_only_relay.then_some(Event::Client(ClientEvent::OnlyRelay)));
         events.extend(self.sets_aside.then_some(Event::RecoverGroups));
         events.extend(self.generations.clone().filter(|_| self.sets_aside).map(Event::Generations));
         events.extend(self.cuts_streams.then_some(Event::CutStreams));

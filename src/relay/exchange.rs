@@ -15,6 +15,7 @@ use crate::event::{ClientEvent, ClientMessage, Task};
 use crate::groups::Groups;
 use crate::ids::{GroupId, Term};
 use crate::jetstream::Accounts;
+use crate::options::ClientOptions;
 use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wire::{AckSubject, ApiError, ClientInfo};
@@ -119,6 +120,14 @@ impl Exchanges {
             Task::Pull { batch, .. } => (true, batch.max(1)),
             _ => (false, 1),
         };
+        if !groups.out.clients.enabled && groups.consumer(group).is_some() {
+            // A node without NATS clients begins to deliver only now. Until then, its driver may do that
+            // itself, with `Request::Consumer`. The caller repeats its task.
+            groups.pace.options.clients = Some(ClientOptions::default());
+            groups.out.clients.is_only_for_relay = true;
+            jetstream.start(groups);
+            jetstream.handle(groups, ClientEvent::Connected { max_payload: u32::MAX.into() });
+        }
         let (subject, payload) =
             request(groups, sender, group, task).map_err(RequestError::Refused)?;
         let term = delivering(groups, jetstream, group).ok_or(NOT_LEADER)?;

@@ -106,8 +106,15 @@ impl Relay {
 
     /// Takes the results of tasks from the front of the outbox, until a command for the driver is there.
     pub(crate) fn intercept(&mut self, groups: &mut Groups) {
-        while let Some(command) = groups.out.commands.pop_front_if(|it| self.awaits(it)) {
-            if let Some(other) = self.take_result(groups, command) {
+        // The driver of a node without NATS clients gets no command for them.
+        let has_only_relay = groups.out.clients.is_only_for_relay;
+        let is_unheard =
+            |command: &Command| has_only_relay && matches!(command, Command::Client(_));
+        while let Some(command) =
+            groups.out.commands.pop_front_if(|next| self.awaits(next) || is_unheard(next))
+        {
+            if let Some(other) = self.take_result(groups, command).filter(|rest| !is_unheard(rest))
+            {
                 return groups.out.commands.push_front(other);
             }
         }

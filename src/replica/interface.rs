@@ -86,7 +86,8 @@ pub enum Input {
         /// The reason.
         failure: Failure,
     },
-    /// The state machine has saved its state, which may be up to [`Limits::snapshot`] long.
+    /// The state machine has saved its state, which must fit into [`Limits::snapshot`] together with the
+    /// list of members.
     Snapshot {
         /// The index of the last [`Output::Apply`] or [`Output::Restore`] in it, or zero.
         index: Index,

@@ -20,12 +20,15 @@ use crate::random::Random;
 use crate::recovery::halt::Cause;
 use crate::recovery::{Incarnation, Policy};
 use crate::subject::Subject;
-use crate::time::Time;
+use crate::time::{Duration, Time};
 use crate::wire::control::recovery::{Poll, Step};
 use crate::wire::control::{Channel, Control, RecoveryMessage};
 
 /// The id under which the member uses its outbox.
 const GROUP: GroupId = GroupId(0);
+/// The longest timer, and the time in the year 2262 at which the clock stops, so that every deadline lies ahead.
+const MAX_TIMER: Duration = Duration::from_hours(365 * 24);
+const END_OF_TIME: Time = Time::from_nanos(i64::MAX as u64);
 
 /// One member of one Raft group, with its recovery. See the [module](super) for its contract.
 #[derive(Debug)]
@@ -43,6 +46,33 @@ pub struct Replica {
     has_work: bool,
 }
 
+fn check(Config { members, limits, timers, .. }: &Config) -> Result<(), ConfigError> {
+    check_nonzero(limits, timers)?;
+    let error = |field: &str, why| Err(ConfigError { field: field.into(), why });
+    if !(1..=limits.members).contains(&members.len()) {
+        return error(
+            "members",
+            format!("found {}, expected 1 to {}", members.len(), limits.members),
+        );
+    }
+    if limits.append_entry_entries == 0 {
+        return error("limits.append_entry_entries", "found 0, expected at least 1".into());
+    }
+    for (field, timer) in [
+        ("timers.election_min", timers.election_min),
+        ("timers.election_max", timers.election_max),
+        ("timers.heartbeat", timers.heartbeat),
+        ("timers.lost_quorum", timers.lost_quorum),
+        ("timers.log_catchup_stall", timers.log_catchup_stall),
+        ("timers.catchup_silence", timers.catchup_silence),
+    ] {
+        if timer > MAX_TIMER {
+            return error(field, format!("found {timer:?}, expected at most a year"));
+        }
+    }
+    Ok(())
+}
+
 fn new_member(config: &Config, context: &mut Context<'_>) -> Member {
     let Config { name, me, members, .. } = config;
     let raft = Raft::new(GROUP, name, members, *me, StateForm::InParts, context);
@@ -56,12 +86,8 @@ impl Replica {
     /// # Errors
     /// A setting is invalid.
     pub fn start(now: Time, config: Config, stored: Opened) -> Result<Self, ConfigError> {
-        check_nonzero(&config.limits, &config.timers)?;
-        let (count, max) = (config.members.len(), config.limits.members);
-        if !(1..=max).contains(&count) {
-            let why = format!("found {count}, expected 1 to {max}");
-            return Err(ConfigError { field: "members".into(), why });
-        }
+        check(&config)?;
+        let now = now.min(END_OF_TIME);
         let seed = Random::salt(config.seed, &config.me.to_string());
         let mut host = Host::new(config.limits.clone(), config.timers.clone(), seed);
         let pace = &mut host.pace;
@@ -97,7 +123,7 @@ impl Replica {
 
     /// Handles one input.
     pub fn handle(&mut self, now: Time, input: Input) {
-        self.now = self.now.max(now);
+        self.now = self.now.max(now.min(END_OF_TIME));
         self.has_work = true;
         let Self { host, member, requests, .. } = self;
         let (context, raft) = (&mut host.context(self.now), &mut member.raft);

@@ -2,7 +2,8 @@
 //!
 //! A link carries 1 Gbit/s with a round trip of 2 ms, and a disk command takes 0.5 ms. A faulty link
 //! loses 1 % of its messages, duplicates 1 %, and shuffles each 64. `JETWAKE_SEEDS` sets the number of
-//! faulty runs, and `--nocapture` prints their costs.
+//! faulty runs, and `--nocapture` prints their costs. A narrow link carries 400 kB/s, and drops what
+//! overflows its queue of 128 KiB.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -30,6 +31,19 @@ const LATE: usize = 2;
 const LATENCY: Duration = Duration::from_millis(1);
 const STEP: Duration = Duration::from_micros(50);
 const SECOND: Duration = Duration::from_secs(1);
+/// The time that a narrow link takes for a byte, and the bytes that may wait for it.
+const NARROW_BYTE: Duration = Duration::from_nanos(2500);
+const NARROW_QUEUE: u32 = 128 << 10;
+
+/// The network during a catchup.
+#[derive(Default)]
+struct Network {
+    /// The source of its faults, if it has any.
+    dice: Option<Dice>,
+    /// Whether the first message is lost.
+    loses_first: bool,
+    is_narrow: bool,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -81,10 +95,8 @@ struct World {
     /// The measurement and the faults begin with the first message that contains this text.
     trigger: Option<&'static [u8]>,
     began: Option<Time>,
-    /// Whether that message is lost.
-    loses_first: bool,
+    network: Network,
     bytes: usize,
-    dice: Option<Dice>,
     links: BTreeMap<(usize, usize), Link>,
     /// The first message that the late server cannot read.
     unreadable: Option<Sequence>,
@@ -133,7 +145,7 @@ impl Hooks for World {
         };
         if servers.began.is_none() && servers.trigger.is_some_and(is_trigger) {
             servers.began = Some(now);
-            if std::mem::take(&mut servers.loses_first) {
+            if std::mem::take(&mut servers.network.loses_first) {
                 return;
             }
         }
@@ -141,7 +153,7 @@ impl Hooks for World {
             return servers.queue(to, event);
         }
         let size = payload.len() + subjects().map(|it| it.len()).sum::<usize>();
-        let World { bytes, dice, links, .. } = &mut **servers;
+        let World { bytes, network: Network { dice, is_narrow, .. }, links, .. } = &mut **servers;
         *bytes += size;
         let link = links.entry((from, to)).or_default();
         let copies = match dice.as_mut().map(|dice| dice.below(100)) {
@@ -152,7 +164,11 @@ impl Hooks for World {
         for _ in 0..copies {
             let free =
                 link.arrivals.back().map_or(now + LATENCY, |last| (now + LATENCY).max(*last));
-            link.arrivals.push_back(free + Duration::from_nanos(8 * size as u64));
+            if *is_narrow && free > now + LATENCY + NARROW_BYTE * NARROW_QUEUE {
+                return;
+            }
+            let byte = if *is_narrow { NARROW_BYTE } else { Duration::from_nanos(8) };
+            link.arrivals.push_back(free + byte * size as u32);
             let passable = (link.sent % 64).min(link.messages.len());
             let passed = dice.as_mut().map_or(0, |dice| dice.place(passable + 1));
             link.messages.insert(link.messages.len() - passed, event.clone());
@@ -215,7 +231,7 @@ impl Servers {
     }
 
     fn step(&mut self) {
-        self.wait(STEP);
+        self.wait(if self.network.is_narrow { STEP * 20 } else { STEP });
         let (now, mut arrived) = (self.now, Vec::new());
         for ((_, to), link) in &mut self.links {
             while link.arrivals.pop_front_if(|at| *at <= now).is_some() {
@@ -256,14 +272,14 @@ fn prepare(kind: Kind) -> Vec<MemoryDisk> {
 }
 
 /// The bytes and the seconds of one catchup.
-fn cost(kind: Kind, disks: &[MemoryDisk], dice: Option<Dice>, loses_first: bool) -> (f64, f64) {
+fn cost(kind: Kind, disks: &[MemoryDisk], network: Network) -> (f64, f64) {
     let mut servers = Servers::of(kind);
     servers.now = servers.now + SECOND * 100;
     servers.servers.iter_mut().zip(disks).for_each(|(it, disk)| it.disk = disk.clone());
     (0..LATE).for_each(|at| servers.start(at));
     servers.await_leader();
-    servers.dice = dice;
-    servers.loses_first = loses_first;
+    let limit = if network.is_narrow { SECOND * 300 } else { SECOND * 10 };
+    servers.network = network;
     servers.unreadable = (kind == Kind::Repair).then_some(Sequence::new(1));
     servers.trigger = Some(match kind {
         Kind::Log | Kind::Snapshot => b"$NRG.CR.",
@@ -282,7 +298,7 @@ fn cost(kind: Kind, disks: &[MemoryDisk], dice: Option<Dice>, loses_first: bool)
         let consumer = json!({ "name": "C", "deliver_subject": "to.m" });
         servers.create("M", LATE, json!({ "name": "S", "consumer": consumer }));
     }
-    let end = servers.now + SECOND * 10;
+    let end = servers.now + limit;
     while !servers.has_caught_up(kind) {
         assert!(servers.now < end, "{kind:?} does not end: {:?}", servers.node(LATE).status(GROUP));
         servers.step();
@@ -302,19 +318,24 @@ fn cost(kind: Kind, disks: &[MemoryDisk], dice: Option<Dice>, loses_first: bool)
 
 fn compare(kind: Kind) {
     let disks = prepare(kind);
-    let (bytes, time) = cost(kind, &disks, None, false);
+    let (bytes, time) = cost(kind, &disks, Network::default());
     println!("{kind:?}: {bytes} bytes in {time} s");
-    let late = cost(kind, &disks, None, true).1 / time;
+    let late = cost(kind, &disks, Network { loses_first: true, ..Network::default() }).1 / time;
     println!("{kind:?}, without its first request: {late:.2} times the time");
     assert!(late <= 3.0);
     let seeds = std::env::var("JETWAKE_SEEDS").map_or(2, |it| it.parse().unwrap());
     let misses = (1..=seeds).filter(|seed| {
-        let faulty = cost(kind, &disks, Some(Dice::new(*seed)), false);
+        let faulty =
+            cost(kind, &disks, Network { dice: Some(Dice::new(*seed)), ..Network::default() });
         let (bytes, time) = (faulty.0 / bytes, faulty.1 / time);
         println!("{kind:?}, seed {seed}: {bytes:.2} times the bytes, {time:.2} times the time");
         bytes > 2.0 || time > 3.0
     });
     assert_eq!(misses.count(), 0);
+    let narrow = cost(kind, &disks, Network { is_narrow: true, ..Network::default() });
+    let (bytes, time) = (narrow.0 / bytes, narrow.1 / (bytes * NARROW_BYTE.as_secs_f64()));
+    println!("{kind:?}, narrow: {bytes:.2} times the bytes, {time:.2} times the ideal time");
+    assert!(bytes <= 1.5 && time <= 2.0);
 }
 
 #[test]

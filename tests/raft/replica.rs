@@ -143,12 +143,27 @@ fn an_operator_chooses_between_two_histories() {
 fn invalid_settings_are_named() {
     let me = PeerId::from_name("a");
     let valid = Config::new(GroupName::new("G").unwrap(), me, &[me], 1);
-    let (mut without_members, mut without_heartbeat) = (valid.clone(), valid);
-    without_members.members.clear();
-    without_heartbeat.timers.heartbeat = Duration::ZERO;
-    for (config, field) in [(without_members, "members"), (without_heartbeat, "timers.heartbeat")] {
+    type Change = fn(&mut Config);
+    let changes: [(&str, Change); 4] = [
+        ("members", |config| config.members.clear()),
+        ("timers.heartbeat", |config| config.timers.heartbeat = Duration::ZERO),
+        ("timers.heartbeat", |config| config.timers.heartbeat = Duration::MAX),
+        ("limits.append_entry_entries", |config| config.limits.append_entry_entries = 0),
+    ];
+    for (field, change) in changes {
+        let mut config = valid.clone();
+        change(&mut config);
         let error =
             Replica::start(Time::ZERO, config, MemoryStorage::default().open()).unwrap_err();
         assert_eq!(error.field, field);
     }
+}
+
+#[test]
+fn the_end_of_time_stops_the_clock() {
+    let (peers, now) = (["a", "b", "c"].map(PeerId::from_name), Time::from_nanos(u64::MAX - 5));
+    let config = Config::new(GroupName::new("G").unwrap(), peers[0], &peers, 1);
+    let mut replica = Replica::start(now, config, MemoryStorage::default().open()).unwrap();
+    replica.handle(now, Input::DeadlineReached);
+    assert!(std::iter::from_fn(|| replica.poll()).take(100).count() < 100);
 }

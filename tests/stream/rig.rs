@@ -245,7 +245,8 @@ impl Replica {
             let Some(Kind::SyncReply(token)) = Kind::borrowed(&subject) else {
                 panic!("{subject}")
             };
-            let delivery = Delivery { poll, received: poll.sent, at: self.now.as_nanos() };
+            let at = self.now.as_nanos();
+            let delivery = Delivery { poll, received: poll.sent, at, polled_at: at };
             let payload = Resend::Delivered { sender, delivery }.to_bytes();
             self.receive_from(sender, (sync_ack_with(token, 0), None, payload));
         }

@@ -57,6 +57,7 @@ mod quorums;
 mod random;
 mod raw;
 mod reads;
+mod replica;
 mod served;
 mod serving;
 mod shadow;

@@ -9,16 +9,21 @@ use crate::wire::resend::Delivery;
 
 /// The least bytes and parts in a sample after the first.
 const MIN_ROUND: u64 = 16 << 10;
-const MIN_ROUND_PARTS: u64 = 8;
+const MIN_ROUND_PARTS: u64 = 16;
 /// The number of samples of which the best counts.
 const SAMPLES: usize = 8;
-/// The pace in quarters of the estimate, for each round since that last grew. After a faster round, a
+/// The pace in eighths of the estimate, for each round since that last grew. After a faster round, a
 /// slower one drains the link's queue.
-const GAINS: [u64; 8] = [8, 8, 5, 3, 4, 4, 4, 4];
+const GAINS: [u64; 8] = [16, 16, 10, 6, EVEN, EVEN, EVEN, EVEN];
+const EVEN: u64 = 8;
+/// The delay beyond the round trip that shows a queue. The estimate is then probably a little too high.
+const QUEUE_DELAY: Duration = Duration::from_millis(20);
 /// The round with which [`GAINS`] repeats.
 const CYCLE_START: usize = 2;
 /// The longest time for which the window may fill a link's queue. Heartbeats wait behind it.
 const MAX_QUEUE: Duration = Duration::from_millis(250);
+/// The longest spacing of a first flight that jitter may explain.
+const MAX_BLURRED: Duration = Duration::from_millis(10);
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
 
 #[derive(Debug, Default)]
@@ -30,6 +35,10 @@ pub(super) struct Gauge {
     samples: [u64; SAMPLES],
     /// The position in [`GAINS`].
     gain: usize,
+    /// Whether the only sample is that of the first flight.
+    is_provisional: bool,
+    /// Whether the last poll has waited in a queue.
+    has_queue: bool,
 }
 
 /// The sample that is being taken.
@@ -69,8 +78,11 @@ impl Gauge {
 
     /// The time that these bytes take at the current pace; zero while the rate is unknown.
     pub(super) fn time_for(&self, bytes: u64) -> Duration {
-        let pace = u128::from(self.rate().unwrap_or(0)) * u128::from(GAINS[self.gain]);
-        let nanos = (u128::from(bytes) * 4 * NANOS_PER_SECOND).checked_div(pace).unwrap_or(0);
+        let gain = GAINS[self.gain] - u64::from(self.has_queue && GAINS[self.gain] == EVEN);
+        let pace = u128::from(self.rate().unwrap_or(0)) * u128::from(gain);
+        let nanos = (u128::from(bytes) * u128::from(EVEN) * NANOS_PER_SECOND)
+            .checked_div(pace)
+            .unwrap_or(0);
         Duration::from_nanos(nanos.try_into().unwrap_or(u64::MAX))
     }
 
@@ -84,27 +96,33 @@ impl Gauge {
     pub(super) fn note(&mut self, now: Time, delivery: Delivery, sent: u64, part: u64) {
         let delay = now.since(Time::from_nanos(delivery.poll.time));
         self.round_trip = Some(self.round_trip.map_or(delay, |known| known.min(delay)));
+        self.has_queue = self.is_known() && delay > self.round_trip().saturating_add(QUEUE_DELAY);
         let end =
             sent.max(delivery.poll.sent.saturating_add(MIN_ROUND.max(part * MIN_ROUND_PARTS)));
         let next = Round { start: delivery, end, was_idle: false };
         let Some(round) = self.round else { return self.round = Some(next) };
         let received = delivery.received.saturating_sub(round.start.received);
-        let arriving = Duration::from_nanos(delivery.at.saturating_sub(round.start.at));
+        let offered = delivery.poll.sent - round.start.poll.sent;
+        let began = if self.is_known() { round.start.at } else { round.start.polled_at };
+        let arriving = Duration::from_nanos(delivery.at.saturating_sub(began));
         if !self.is_known() {
             // The sender waits for this response, so the next round begins with a later one.
             self.round = (received == 0).then_some(next);
             self.samples[0] = per_second(received, arriving);
-            // A loss would cost a short copy more round trips than a faster pace could save.
-            self.gain = GAINS.len() - 1;
+            self.is_provisional = true;
+            // A loss would cost a short copy more round trips than a faster pace could save. But if a
+            // poll has overtaken parts, their spacing shows more of the jitter than of the rate.
+            let is_blurred = received != offered && arriving < MAX_BLURRED;
+            self.gain = if is_blurred { 0 } else { GAINS.len() - 1 };
         } else if delivery.poll.sent >= round.end && received > 0 {
             // Parts that have waited somewhere may arrive faster than they were sent.
             let sending = delivery.poll.time.saturating_sub(round.start.poll.time);
             let sample = per_second(received, arriving.max(Duration::from_nanos(sending)));
-            let offered = delivery.poll.sent - round.start.poll.sent;
-            if received < offered / 2 {
+            let lost = offered.saturating_sub(received);
+            if lost > offered / if core::mem::take(&mut self.is_provisional) { 8 } else { 2 } {
                 self.samples = [0; SAMPLES];
             }
-            let is_limited = received < offered / 4 * 3 || delay > self.horizon();
+            let is_limited = lost > offered / 4 || delay > self.horizon();
             self.add(sample, is_limited || !round.was_idle);
             self.round = Some(next);
         }
@@ -118,7 +136,7 @@ impl Gauge {
             self.samples[0] = sample;
         }
         self.gain = match self.gain + 1 {
-            _ if sample > before.saturating_add(before / 10) => 0,
+            _ if sample > before.saturating_add(before / 6) => 0,
             next if next < GAINS.len() => next,
             _ => CYCLE_START,
         };

@@ -25,6 +25,8 @@ const BURST_BYTES: u64 = 8 << 10;
 const BURST_TIME: Duration = Duration::from_millis(1);
 /// The delay of a timer that the sender makes up for.
 const MAX_LATENESS: Duration = Duration::from_millis(10);
+/// The least time over which a follower averages its arrivals.
+const MIN_MEASURED: Duration = Duration::from_millis(10);
 /// The requests of a follower that has parts, after which it is known to ignore polls.
 const MAX_UNANSWERED: u8 = 3;
 
@@ -61,6 +63,11 @@ impl Pacer {
     /// The bytes that wait.
     pub(crate) const fn queued(&self) -> u64 {
         self.queued
+    }
+
+    /// The parts that wait.
+    pub(crate) fn len(&self) -> usize {
+        self.queue.len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -106,7 +113,9 @@ impl Pacer {
             return None;
         }
         let unpolled = self.polled.map_or(0, |polled| self.sent - polled);
-        if self.blind_parts == Some(0) || in_flight >= self.window().unwrap_or(FIRST_FLIGHT) {
+        // A large part at the end of the first flight would cost that its poll.
+        let blind_window = if bytes > FIRST_FLIGHT { MIN_FLIGHT } else { FIRST_FLIGHT };
+        if self.blind_parts == Some(0) || in_flight >= self.window().unwrap_or(blind_window) {
             self.is_paced = false;
             return (unpolled > 0).then(|| self.poll(now));
         }
@@ -179,10 +188,10 @@ impl Pacer {
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
     received: u64,
+    /// The arrival of the first part or poll.
+    began: Option<Time>,
     /// The arrival of the last part or of the first poll.
     heard: Option<Time>,
-    /// Whether a part has arrived since the last poll.
-    has_news: bool,
     is_polled: bool,
     longest_pause: Duration,
 }
@@ -191,7 +200,7 @@ impl Meter {
     /// Notes a part, or a copy of one.
     pub(crate) fn note(&mut self, now: Time, payload: &Bytes) {
         self.received = self.received.saturating_add(payload.len() as u64);
-        self.has_news = true;
+        self.began.get_or_insert(now);
         if let Some(before) = self.heard.replace(now) {
             self.longest_pause = self.longest_pause.max(now.since(before));
         }
@@ -202,16 +211,25 @@ impl Meter {
         self.is_polled
     }
 
+    /// The bytes that have arrived in this time, on average.
+    pub(crate) fn bytes_in(&self, time: Duration) -> u64 {
+        let took = self.heard.zip(self.began).map(|(heard, began)| heard.since(began));
+        let bytes = u128::from(self.received) * time.as_nanos();
+        (bytes / took.unwrap_or_default().max(MIN_MEASURED).as_nanos())
+            .try_into()
+            .unwrap_or(u64::MAX)
+    }
+
     /// The longest time that a paced part has taken.
     pub(crate) const fn longest_pause(&self) -> Duration {
         if self.is_polled { self.longest_pause } else { Duration::ZERO }
     }
 
     pub(crate) fn respond(&mut self, now: Time, me: PeerId, poll: Poll) -> Bytes {
-        let heard = *self.heard.get_or_insert(now);
-        let at = if core::mem::take(&mut self.has_news) { heard } else { now };
+        self.began.get_or_insert(now);
+        let at = self.heard.get_or_insert(now).as_nanos();
         self.is_polled = true;
-        let delivery = Delivery { poll, received: self.received, at: at.as_nanos() };
+        let delivery = Delivery { poll, received: self.received, at, polled_at: now.as_nanos() };
         Resend::Delivered { sender: me, delivery }.to_bytes()
     }
 }

@@ -174,13 +174,9 @@ impl Link {
     /// Starts to serve clients if the options ask for it. Returns whether this call did so.
     pub(super) fn start(&mut self, groups: &mut Groups) -> bool {
         let options = groups.pace.options.clients.clone();
-        let link = &groups.out.clients;
-        let Some(mut options) = options.filter(|_| !link.enabled || link.is_only_for_relay) else {
+        let Some(mut options) = options.filter(|_| !groups.out.clients.enabled) else {
             return false;
         };
-        if core::mem::take(&mut groups.out.clients.is_only_for_relay) {
-            groups.out.set_client_connection(None);
-        }
         groups.out.clients.enable(options.leaf, &groups.config.domain);
         groups.out.clients.recent.resize(options.cache.get());
         let started = groups.wall_time();

@@ -21,10 +21,16 @@ use crate::outbox::Outbox;
 use crate::raft::catchup::chunks::MAX_CHUNK_READS;
 use crate::raft::catchup::follower::{ActiveCatchup, Phase};
 use crate::raft::{DropReason, Env, Load, Position, StateForm};
-use crate::sorted::{SortedMap, SortedSet};
+use crate::sorted::SortedMap;
+use crate::time::Duration;
 use crate::wire::{
     Fault, PeerState, SnapshotId, SnapshotReader, SnapshotTransfer, TransferMessage, WireError,
 };
+
+/// The time that a chunk should take on its link, where heartbeats wait behind it.
+const CHUNK_TIME: Duration = Duration::from_millis(250);
+/// The bytes of a chunk on a slow link, and until the link's rate is known.
+const MIN_CHUNK: u64 = 16 << 10;
 
 /// A snapshot that is being received.
 #[derive(Debug)]
@@ -36,8 +42,8 @@ pub(crate) struct IncomingTransfer {
     part: u64,
     /// The offset up to which chunks have been requested.
     requested: u64,
-    /// The offsets of requested chunks that have not arrived.
-    awaited: SortedSet<u64>,
+    /// The lengths of the requested chunks that have not arrived, by offset.
+    awaited: SortedMap<u64, u64>,
     /// Chunks that arrived out of order.
     early: SortedMap<u64, Bytes>,
     /// The chunk writes that are not durable yet, each with its end offset.
@@ -134,7 +140,7 @@ impl Snapshots {
             reader,
             part,
             requested: 0,
-            awaited: SortedSet::new(),
+            awaited: SortedMap::new(),
             early: SortedMap::new(),
             writing: VecDeque::new(),
             durable: 0,
@@ -147,16 +153,17 @@ impl Snapshots {
     /// Requests as many chunks as the window allows.
     pub(crate) fn request_chunks(&mut self, env: &mut Env<'_>, active: &ActiveCatchup) {
         let window = env.limits.snapshot_parts_in_flight.get();
+        let fitting = active.arrivals.meter.bytes_in(CHUNK_TIME).max(MIN_CHUNK);
         while let (Some(incoming), Phase::Chunks(_)) = (&mut self.incoming, active.phase) {
             let (offset, length) = (incoming.requested, incoming.id.length);
-            let bytes = incoming.part.min(length - offset);
+            let bytes = incoming.part.min(fitting).min(length - offset);
             let in_flight = offset - incoming.durable;
             let at_limit = incoming.awaited.len() >= MAX_CHUNK_READS;
             if bytes == 0 || at_limit || in_flight > 0 && in_flight + bytes > window {
                 return;
             }
             incoming.requested += bytes;
-            incoming.awaited.insert(offset);
+            incoming.awaited.insert(offset, bytes);
             let says = TransferMessage::Ask { offset, bytes };
             active.send(env.out, env.view.transfer(incoming.id, says));
         }
@@ -165,8 +172,7 @@ impl Snapshots {
     /// Requests the first missing chunk again. The others may still be on their way.
     pub(crate) fn repeat_request(&self, env: &mut Env<'_>, active: &ActiveCatchup) {
         let (Some(incoming), Phase::Chunks(_)) = (&self.incoming, active.phase) else { return };
-        if let Some(&offset) = incoming.awaited.first() {
-            let bytes = incoming.part.min(incoming.id.length - offset);
+        if let Some((&offset, &bytes)) = incoming.awaited.first_key_value() {
             active.send(
                 env.out,
                 env.view.transfer(incoming.id, TransferMessage::Ask { offset, bytes }),
@@ -202,10 +208,12 @@ impl Snapshots {
         let Some(incoming) = self.incoming.as_mut().filter(|it| it.id == id) else {
             return Ok(());
         };
-        let fits = !bytes.is_empty() && bytes.len() as u64 <= incoming.part;
-        if !fits || !incoming.awaited.remove(&offset) {
+        // A late response to an earlier request for this offset may have another length.
+        let fits = incoming.awaited.get(&offset) == Some(&(bytes.len() as u64));
+        if !fits {
             return Ok(());
         }
+        incoming.awaited.remove(&offset);
         incoming.early.insert(offset, bytes);
         while let Some(incoming) = &mut self.incoming
             && let at = incoming.reader.read()

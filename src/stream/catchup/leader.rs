@@ -458,7 +458,8 @@ impl Server {
         inject_bug!(limits, CatchupTakesWholeBudget, share = u64::MAX);
         let full = in_flight > 0 && in_flight.saturating_add(bytes.get()) > share
             || serving.messages >= limits.stream_catchup_messages
-            || serving.pacer.queued() > bytes.get();
+            || serving.pacer.queued() > bytes.get()
+            || serving.pacer.len() > limits.read_messages;
         if full || !context.budget.try_add((self.group, token), &mut serving.charge, bytes.get()) {
             if serving.is_queued_salvage() {
                 serving.push(context, None, Bytes::from_static(QUEUED));

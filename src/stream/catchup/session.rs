@@ -151,9 +151,10 @@ impl Serving {
         if let Some(unacked) = &mut self.unacked {
             unacked.keep(self.next.get(), Part { reply: None, payload: payload.clone() });
         }
-        match self.pacer.is_empty() {
-            true => self.push(context, None, payload),
-            false => self.pacer.push(Part { reply: None, payload }),
+        // Right behind a large message, the link's queue may have no room even for this one.
+        match !self.pacer.is_empty() || self.is_kept && self.pacer.window().is_some() {
+            true => self.pacer.push(Part { reply: None, payload }),
+            false => self.push(context, None, payload),
         }
         self.flush(context);
         self.phase = Phase::Ended;

@@ -410,9 +410,17 @@ impl Repair {
     /// Handles a stalled server. One that sent part of the range is waiting for an ack, so that
     /// amount becomes the piece size. The attempt fails if the server sent nothing, or everything
     /// but the end marker, which shows whether messages were deleted since.
-    fn timed_out(&mut self, turn: &mut Turn<'_, '_>, server: PeerId) -> Option<Supplier> {
+    ///
+    /// A response that `has_gap` was cut short by the network, which says nothing about the server's window.
+    fn timed_out(
+        &mut self,
+        turn: &mut Turn<'_, '_>,
+        server: PeerId,
+        has_gap: bool,
+    ) -> Option<Supplier> {
         let all = self.next > self.range.1;
         match self.received() {
+            1.. if has_gap && !all => self.request_piece(turn, server),
             received if received > 0 && !all => {
                 self.piece = self.piece.min(received);
                 self.request_piece(turn, server);
@@ -504,8 +512,8 @@ impl Repair {
                     self.obstacle.note(format!("the server's {why}"));
                 }
                 if turn.context.now >= until || cause.is_some() {
-                    let server = response.server;
-                    return self.timed_out(turn, server);
+                    let (server, has_gap) = (response.server, response.gap().is_some());
+                    return self.timed_out(turn, server, has_gap);
                 }
                 response.handle_deadline(turn);
             }

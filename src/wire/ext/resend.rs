@@ -51,8 +51,10 @@ pub struct Delivery {
     pub poll: Poll,
     /// The bytes that have arrived, copies included.
     pub received: u64,
-    /// The follower's time in nanoseconds at the last of them, or at the poll if none is new.
+    /// The follower's time in nanoseconds at the last of them.
     pub at: u64,
+    /// The same at the poll.
+    pub polled_at: u64,
 }
 
 /// A message between the two sides of a catchup, besides its parts and acks.

@@ -207,7 +207,8 @@ impl Lone {
     fn confirm_poll(&mut self) -> Option<Event> {
         let subject = self.catchup_progress.clone()?;
         let (sender, inbox, poll) = self.polls.pop_front()?;
-        let delivery = Delivery { poll, received: poll.sent, at: self.now.as_nanos() };
+        let at = self.now.as_nanos();
+        let delivery = Delivery { poll, received: poll.sent, at, polled_at: at };
         let payload = Resend::Delivered { sender, delivery }.to_bytes();
         Some(Event::Received { from: Some(sender), subject, reply: Some(inbox), payload })
     }
