@@ -81,7 +81,7 @@ pub struct Limits {
     /// [`peer_message`](Self::peer_message).
     pub snapshot: ByteCount,
     /// Bytes per snapshot chunk. A plain group's snapshot that is larger is written, read, sent and
-    /// dispatched in chunks of this size.
+    /// dispatched in chunks of this size. A follower on a slow link asks for smaller ones.
     pub snapshot_part: ByteCount,
     /// Maximum bytes of snapshot chunks waiting for the disk. If a state machine exceeds it by not
     /// waiting for [`CheckpointUpdate::Written`](crate::command::CheckpointUpdate::Written), its
@@ -244,9 +244,10 @@ pub struct Timers {
     pub lost_quorum: Duration,
     /// The time that a follower waits for the next message of a log catchup. It doubles with each
     /// consecutive stall, up to three quarters of [`lost_quorum`](Self::lost_quorum), because the
-    /// repeated request is the follower's only contact with its leader.
+    /// repeated request is the follower's only contact with its leader. A follower whose leader
+    /// measures the link waits that longest time from the start.
     pub log_catchup_stall: Duration,
-    /// The time that a stream catchup waits for its first message.
+    /// The time that a stream catchup waits for its first message, or for the server's first poll.
     pub catchup_start: Duration,
     /// The inactivity timeout of a stream catchup, on both sides.
     pub catchup_silence: Duration,

@@ -113,7 +113,7 @@ impl Pacer {
             return None;
         }
         let unpolled = self.polled.map_or(0, |polled| self.sent - polled);
-        // A large part at the end of the first flight would cost that its poll.
+        // A large part would fill the link's queue, which then drops the first flight's last poll.
         let blind_window = if bytes > FIRST_FLIGHT { MIN_FLIGHT } else { FIRST_FLIGHT };
         if self.blind_parts == Some(0) || in_flight >= self.window().unwrap_or(blind_window) {
             self.is_paced = false;

@@ -40,6 +40,10 @@ impl CatchupSender<'_, '_> {
         let (newest, max) = (self.snapshots.newest_on_disk(), self.env.chunk_size());
         let session = self.progress.session.as_mut()?;
         session.extend_deadline(self.env);
+        if session.queued() >= max.saturating_mul(MAX_CHUNK_READS as u64) {
+            // No follower awaits that much, so this request repeats one whose chunk still waits.
+            return None;
+        }
         let transfer = session.transfer.as_mut()?;
         let bytes = bytes.min(max).min(id.length.saturating_sub(offset));
         if Some(id) != newest {

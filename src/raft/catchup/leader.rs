@@ -69,6 +69,11 @@ impl CatchupSession {
         now >= self.until && !self.is_reading()
     }
 
+    /// The bytes that wait for the link.
+    pub(super) fn queued(&self) -> u64 {
+        self.pacer.as_ref().map_or(0, Pacer::queued)
+    }
+
     /// The time at which the link has room for the next message.
     pub(crate) fn deadline(&self) -> Option<Time> {
         self.pacer.as_ref()?.deadline()
