@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{
     ByteCount, CheckpointId, GroupId, Index, LoadId, PeerId, RequestId, Sequence, StoreId, WriteId,
 };
+use crate::ledger::Part;
 use crate::options::{Options, Sharding};
 use crate::subject::Subject;
 use crate::time::Duration;
@@ -430,8 +431,7 @@ pub enum Event {
     ///
     /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
     Adapt {
-        /// The memory of the whole process. Near it, the node frees logs and indexes, then slows
-        /// publishers, and only then refuses messages for streams in memory.
+        /// The memory of the whole process, which the node's [ledger](crate::ledger) divides.
         /// [`MemoryUse`](crate::status::MemoryUse) shows the parts.
         memory_budget: Option<ByteCount>,
     },
@@ -445,6 +445,8 @@ pub enum Event {
     ///
     /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
     CutStreams,
+    /// What the driver now holds for one part of the [ledger](crate::ledger), such as the process itself.
+    Holds(Part, ByteCount),
 }
 
 /// The number of client sessions at which a new one evicts the least recently used.

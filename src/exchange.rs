@@ -22,6 +22,7 @@ use serde_json::Value;
 use crate::cluster::assignments::delta::Delta;
 use crate::cluster::assignments::{Change, StreamKey};
 use crate::cluster::committed::{Committed, Served};
+use crate::cluster::headroom::Headroom;
 use crate::cluster::meta::Changes;
 use crate::cluster::servers::{Resources, Servers};
 use crate::command::Command;
@@ -103,8 +104,8 @@ pub(crate) enum ToSibling {
 pub(crate) enum ToCoordinator {
     /// The shard has acted on all earlier messages.
     Confirmed(ShardStatus),
-    /// What the shard's streams have stored or reserved.
-    Measured(Resources),
+    /// What the shard's streams have stored or reserved, and what the memory budget has room for.
+    Measured(Resources, Option<Headroom>),
     Found(Findings),
     Surveyed(Box<Listing>),
     Request(Box<MetaRequest>),

@@ -194,6 +194,7 @@ mod groups;
 pub mod ids;
 mod internal;
 mod jetstream;
+pub mod ledger;
 pub mod limits;
 pub mod machine;
 pub mod memory;

@@ -105,7 +105,7 @@ pub struct Limits {
     /// until there is space.
     pub stored_bytes: ByteCount,
     /// Maximum message ids that a stream keeps for deduplication. At the limit, the oldest is
-    /// evicted.
+    /// evicted, and the node reports [`ShortWindow`](crate::command::Report::ShortWindow).
     pub dedupe_ids: usize,
     /// Maximum uncommitted publishes per stream. Further ones are rejected.
     pub publishes_in_flight: usize,

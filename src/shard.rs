@@ -138,7 +138,11 @@ impl Shard {
                 groups.tell(ToCoordinator::Confirmed(status(groups, is_isolated)))
             }
             ToShard::Measure => {
-                groups.tell(ToCoordinator::Measured(groups.footprint.add_to(Resources::default())))
+                let used = groups.footprint.add_to(Resources::default());
+                // An import opens stored data, which the budget never refuses.
+                let headroom =
+                    groups.memory.headroom().filter(|_| !groups.out.clients.is_importing);
+                groups.tell(ToCoordinator::Measured(used, headroom));
             }
             ToShard::Survey(mut listing) => {
                 Tickets::list(groups, &mut listing);

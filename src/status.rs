@@ -9,6 +9,7 @@
 //!   [`Node::assignments`](crate::Node::assignments).
 //! * [`Unfit`] is the reason why the server should not lead, from [`Node::unfit`](crate::Node::unfit).
 //! * [`MemoryUse`] has the parts of the memory budget, from [`MemoryUse::of`].
+//! * [`ReplicaTotals`] has the sums over all replicas, from [`ReplicaTotals::of`].
 //! * [`Work`] counts the work that grows with the data, from [`Node::work`](crate::Node::work).
 
 #[doc(inline)]
@@ -19,6 +20,7 @@ pub use crate::command::Role;
 pub use crate::event::{Damage, RecoveryStatus};
 #[doc(inline)]
 pub use crate::groups::memory::MemoryUse;
+pub use crate::groups::totals::ReplicaTotals;
 #[doc(inline)]
 pub use crate::internal::work::Work;
 #[doc(inline)]

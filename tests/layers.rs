@@ -17,6 +17,7 @@ const LAYERS: &[&str] = &[
     "subject",
     "subject_transform",
     "limits",
+    "ledger",
     "wire",
     // The interface between a node and its driver.
     "config",
@@ -39,6 +40,7 @@ const LAYERS: &[&str] = &[
     "open_batches",
     "submitted",
     "filter_tree",
+    "credits",
     "client_link",
     "outbox",
     "contacts",

@@ -19,6 +19,7 @@ pub(crate) mod configs;
 pub mod consumer_group;
 mod consumer_remap;
 pub(crate) mod deletions;
+pub(crate) mod headroom;
 pub mod inflight;
 pub mod info;
 pub mod info_request;

@@ -13,10 +13,12 @@ use core::cmp::Reverse;
 use core::fmt;
 
 use super::assignments::Assignments;
+use super::headroom::Headroom;
 use super::servers::{Rank, Server, Servers};
 use crate::ids::PeerId;
 use crate::random::Random;
 use crate::sorted::{SortedSet, sort_by_key};
+use crate::stream::costs::reservation;
 use crate::wire::{StorageType, StreamConfig};
 
 /// The tag that excludes a server from placement.
@@ -60,12 +62,16 @@ pub struct Wanted<'a> {
 pub(crate) const NO_MEMORY: &str = "!memory";
 pub(crate) const NO_FILES: &str = "!files";
 
+/// The reason why a server with too little room in its ledger takes no replica.
+pub(crate) const OVER_BUDGET: &str = "the memory budget (max_memory) has no room";
+
 /// The reasons why placement failed. Displays as nats-server's error text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NoPlace {
     offline: bool,
     excluded: bool,
     no_storage: bool,
+    over_budget: bool,
     not_unique: bool,
     other: bool,
     no_members: bool,
@@ -80,6 +86,7 @@ impl fmt::Display for NoPlace {
             (self.offline, "peer offline"),
             (self.excluded, "exclude tag set"),
             (self.no_storage, "insufficient storage"),
+            (self.over_budget, OVER_BUDGET),
             (self.not_unique, "server tag not unique"),
             (self.other, "miscellaneous issue"),
             (self.no_members, "jetstream not enabled in cluster"),
@@ -197,6 +204,12 @@ fn candidates(
             || server.tags.iter().any(|tag| tag == lack)
         {
             why.no_storage = true;
+            continue;
+        }
+        let fits =
+            |room: Headroom| room.takes_streams && reservation(wanted.config) <= room.messages;
+        if !Headroom::reported_by(server).is_none_or(fits) {
+            why.over_budget = true;
             continue;
         }
         let max = field.most_replicated_assets;

@@ -8,6 +8,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::event::ClientMessage;
+use crate::ids::ByteCount;
+use crate::ledger::Part;
 
 /// An operation on the connection to the NATS server that JetStream clients use. Perform them in
 /// order: a client that has received a response relies on the subscriptions issued before it.
@@ -67,4 +69,10 @@ pub enum ClientCommand {
     Release(String),
     /// Route a client's request to JetStream again, because this node will not serve it.
     Reroute(ClientMessage),
+    /// What the node now holds for one part of the [ledger](crate::ledger). It concerns no account.
+    Holds(Part, ByteCount),
+    /// The node has a large message of this size for an inbox, and its output is
+    /// [rationed](crate::event::ClientEvent::Rationed). Respond with
+    /// [`Credit`](crate::event::ClientEvent::Credit) once that client has room, or is gone.
+    AskForCredit(Bytes, ByteCount),
 }

@@ -72,6 +72,14 @@ impl Consumer {
         self.leadership.as_ref().map_or(&self.state, |leadership| &leadership.projected)
     }
 
+    /// Frees the unused capacity of its queues.
+    pub(crate) fn release_memory(&mut self) {
+        if let Some(leadership) = &mut self.leadership {
+            leadership.waiting.shrink_to_fit();
+            leadership.settled.iter_mut().for_each(Vec::shrink_to_fit);
+        }
+    }
+
     /// The number of steps proposed in this leadership.
     pub(crate) fn steps_proposed(&self) -> u64 {
         self.leadership.as_ref().map_or(0, |leadership| leadership.proposed)

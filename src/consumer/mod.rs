@@ -23,9 +23,11 @@ use core::ops::RangeInclusive;
 
 use bytes::Bytes;
 
-use crate::ids::Index;
+use crate::ids::{Index, Sequence};
+use crate::ledger::tree_bytes;
 use crate::sorted::SortedSet;
 use crate::time::Time;
+use crate::wire::Pending;
 use crate::wire::{AckPolicy, ConsumerConfig, ConsumerOp, ConsumerState, DeliverPolicy, WireError};
 
 use extensions::Extensions;
@@ -131,6 +133,20 @@ impl Consumer {
     /// The deferred messages and dead letters. All are zero unless this replica delivers to clients.
     pub const fn backlog(&self) -> &Backlog {
         &self.backlog
+    }
+
+    /// The memory of the messages that await acknowledgement. A leader has them twice.
+    pub(crate) fn pending_bytes(&self) -> u64 {
+        let of_state = |state: &ConsumerState| {
+            tree_bytes::<(Sequence, Pending)>(state.pending.len())
+                + tree_bytes::<(Sequence, u64)>(state.redelivered.len())
+        };
+        let projected = self.leadership.as_ref().map_or(0, |_| of_state(self.projected()));
+        let Extensions { letters, parked, kept_keys, .. } = &self.extensions;
+        of_state(&self.state)
+            + projected
+            + tree_bytes::<(u64, Letter)>(letters.len() + parked.len())
+            + tree_bytes::<(Sequence, u64)>(kept_keys.len())
     }
 
     /// Whether the consumer's starting position is committed.

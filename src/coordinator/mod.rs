@@ -244,7 +244,7 @@ impl Coordinator {
                 (self.unconfirmed, self.shard) = (self.unconfirmed - 1, status);
                 host.meta_mut().into_iter().for_each(|it| it.awaits_shard &= self.unconfirmed > 0);
             }
-            ToCoordinator::Measured(used) => self.report.send(host, used),
+            ToCoordinator::Measured(used, headroom) => self.report.send(host, used, headroom),
             ToCoordinator::Found(findings) => self.api.found(host, findings),
             ToCoordinator::Surveyed(listing) => self.surveys.respond(host, *listing),
             ToCoordinator::Request(it) => {

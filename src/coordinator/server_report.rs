@@ -9,6 +9,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use crate::cluster::headroom::Headroom;
 use crate::cluster::placement::{NO_FILES, NO_MEMORY};
 use crate::cluster::servers::capacity_tag;
 use crate::command::Destination;
@@ -30,6 +31,7 @@ pub(super) struct ServerReport {
     sent: Option<Time>,
     /// The shard's resources, the time at which it was asked for them, and the last meta record then.
     used: Resources,
+    headroom: Option<Headroom>,
     measured: Time,
     applied: Index,
     is_measuring: bool,
@@ -52,7 +54,7 @@ impl ServerReport {
             (self.measured, self.applied, self.is_measuring) = (*now, meta.applied(), true);
             host.tell(ToShard::Measure);
         } else if is_due {
-            self.send(host, self.used);
+            self.send(host, self.used, self.headroom);
         }
     }
 
@@ -65,16 +67,22 @@ impl ServerReport {
         self.sent = None;
     }
 
-    pub(super) fn send(&mut self, host: &mut MetaHost, used: Resources) {
+    pub(super) fn send(
+        &mut self,
+        host: &mut MetaHost,
+        used: Resources,
+        headroom: Option<Headroom>,
+    ) {
         self.is_measuring = false;
         let audience = host.group().map(|it| {
             (it.member.raft.term(), it.member.raft.membership().at(it.applied()).iter().collect())
         });
         // Many records, such as those of a watcher, change nothing in the report.
-        if used == self.used && audience == self.audience && !self.is_due(&host.groups) {
+        let is_same = (used, headroom) == (self.used, self.headroom) && audience == self.audience;
+        if is_same && !self.is_due(&host.groups) {
             return;
         }
-        (self.used, self.audience) = (used, audience);
+        (self.used, self.headroom, self.audience) = (used, headroom, audience);
         let (others, groups) =
             (host.group().map(|it| it.member.raft.others().clone()), &mut host.groups);
         let Some(own) = &groups.pace.options.server else { return };
@@ -87,6 +95,7 @@ impl ServerReport {
         let totals = [
             capacity_tag(StorageType::Memory, own.memory),
             capacity_tag(StorageType::File, own.disk),
+            headroom.map(Headroom::tag),
         ];
         let marks = totals.into_iter().flatten().chain(marks.into_iter().flatten().map(Into::into));
         let [memory, disk] = [(own.memory, used.memory), (own.disk, used.disk)]

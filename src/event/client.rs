@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ClientMessage;
 use crate::ids::ByteCount;
+use crate::ledger::Part;
 use crate::options::{AccountOptions, Quotas, ServerLimits, ServerOptions};
 
 /// An event from the connection to the NATS server that JetStream clients use. A node ignores these
@@ -117,4 +118,12 @@ pub enum ClientEvent {
     ClusterName(String),
     /// The server is in no cluster. Like a single nats-server, it then stores a stream's placement, and ignores it.
     Standalone,
+    /// What the clients' listener now holds for one part of the [ledger](crate::ledger). From the first
+    /// such event on, the node issues [`Holds`](crate::command::ClientCommand::Holds) for its own parts.
+    Holds(Part, ByteCount),
+    /// Like a [`Room`](Self::Room) of zero, but until the next room the node asks for each large message
+    /// with [`AskForCredit`](crate::command::ClientCommand::AskForCredit).
+    Rationed,
+    /// The node may send the large message for which it has asked to this inbox.
+    Credit(Bytes),
 }

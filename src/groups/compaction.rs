@@ -10,13 +10,42 @@ use super::memory::Thresholds;
 use crate::cluster::meta::Meta;
 use crate::command::Answer;
 use crate::context::Context;
+use crate::raft::{LogMemory, Raft};
 use crate::stream::Stream;
+use crate::time::{Duration, Time};
 use crate::wire::ApiError;
+
+/// The least time between two snapshots for a full follower.
+const RELIEF_PAUSE: Duration = Duration::from_secs(1);
+
+/// Takes snapshots of a stream in memory for a full follower. That one takes no records with messages,
+/// so only a snapshot tells it of the later removals which would make room.
+#[derive(Debug, Default)]
+pub(super) struct Relief {
+    /// The stream's count of removals at the last such snapshot, and the earliest time for the next.
+    removals: u64,
+    after: Time,
+}
+
+impl Relief {
+    fn is_due(&mut self, now: Time, stream: &Stream, raft: &Raft) -> bool {
+        let removals = stream.index().removals();
+        let is_due =
+            removals != self.removals && now >= self.after && LogMemory::has_full_follower(raft);
+        if is_due {
+            *self = Self { removals, after: now + RELIEF_PAUSE };
+        }
+        is_due
+    }
+}
 
 impl Group {
     /// Starts a snapshot when the log has grown enough, and tries again when it has grown by the
     /// same amount. Log catchups in progress delay it for a while.
     pub(super) fn compact_log(&mut self, context: &mut Context<'_>) {
+        if let (true, StateMachine::Stream(stream)) = (self.in_memory, &self.machine) {
+            self.compaction_requested |= self.relief.is_due(context.now, stream, &self.member.raft);
+        }
         if self.compaction_requested
             && self.stream().is_none_or(Stream::is_current)
             && self.meta().is_none_or(Meta::may_snapshot)

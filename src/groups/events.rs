@@ -136,6 +136,10 @@ impl Groups {
                 self.memory.adapt(memory_budget, &self.config.limits);
                 review_memory!(self);
             }
+            Event::Holds(part, bytes) => {
+                self.memory.note_driver(part, bytes);
+                review_memory!(self);
+            }
             Event::EraseRanges => self.pace.erases_ranges = true,
             Event::CutStreams => self.pace.cuts_streams = true,
             Event::WorkPerStep(visits) => self.pace.work.set_step(visits),
@@ -286,6 +290,12 @@ impl Groups {
 
     /// Handles the expired deadlines of all groups.
     pub(crate) fn deadline_reached(&mut self) {
+        if let Some(long_logs) = self.tidying.run(self.now, &mut self.slots, &mut self.out) {
+            self.journal.release_memory();
+            for id in long_logs {
+                self.with(id, |group, _| group.compaction_requested = true);
+            }
+        }
         self.pace.work.free(self.now);
         let mut repeats = 0;
         while let Some((time, group, wake)) = self.timers.first()

@@ -6,12 +6,13 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use super::compaction::Relief;
+use super::costs::Cost;
 use super::info::Names;
 use super::info_requests::PendingInfoRequests;
 use super::linearizable::Queries;
 use super::member_settings::MemberSettings;
 use super::membership::Changes;
-use super::memory::Held;
 use super::plain::{Plain, refuse_state};
 use super::recovery;
 use super::resizing::ResizeTarget;
@@ -19,6 +20,7 @@ use super::routing::{NEVER, Routing};
 use super::step::Effect;
 use super::stream::Renewal;
 use super::succession::{Goal, Succession};
+use super::totals::Summand;
 use super::{error_answer, refusal};
 use crate::cluster::info_request::Topic;
 use crate::cluster::meta::{self, Meta};
@@ -56,6 +58,7 @@ pub(crate) struct Group {
     pub(super) snapshot_tried: u64,
     /// See [`Event::CompactLog`](crate::event::Event::CompactLog).
     pub(super) compaction_requested: bool,
+    pub(super) relief: Relief,
     pub(super) renewal: Renewal,
     /// The bytes of messages that a consumer's dispatcher held after its last turn.
     pub(crate) delivery_bytes: u64,
@@ -84,9 +87,9 @@ pub(crate) struct Group {
     /// Its share of the node's [arriving](crate::usage::arrivals) bytes.
     pub(super) arriving: [u64; 2],
     /// Its share of the [footprint](super::footprint).
-    pub(super) footprint: [u64; 3],
+    pub(super) footprint: Summand,
     /// Its share of the node's [memory](super::memory).
-    pub(super) held: Held,
+    pub(super) cost: Cost,
     /// The result of [`deadline_besides_raft`](Self::deadline_besides_raft) when the group was last
     /// settled.
     pub(super) other_deadline: Option<(Time, Wake)>,
@@ -189,6 +192,7 @@ impl Group {
             snapshot_requests: Vec::new(),
             snapshot_tried: 0,
             compaction_requested: false,
+            relief: Relief::default(),
             renewal: Renewal::Done,
             delivery_bytes: 0,
             info,
@@ -204,8 +208,8 @@ impl Group {
             announced: Leadership::default(),
             charged: [0; 2],
             arriving: [0; 2],
-            footprint: [0; 3],
-            held: Held::default(),
+            footprint: Summand::default(),
+            cost: Cost::default(),
             other_deadline: None,
             at_rest: false,
             has_predecessor: false,
@@ -683,6 +687,14 @@ impl Group {
                 let lead = context.pace.fitness.clocks.get(&leader).map(|it| it.estimate);
                 stream.clock_lead =
                     lead.unwrap_or_default().as_nanos().try_into().unwrap_or(i64::MAX);
+            }
+            stream
+                .contents
+                .follow_snapshot(context, raft::LogMemory::snapshot_data(&mut self.member.raft));
+            if stream.config().storage == StorageType::Memory {
+                let is_reserved = crate::stream::costs::is_provided_for(stream);
+                stream.contents.is_reserved = is_reserved;
+                raft::LogMemory::set_reserved(&mut self.member.raft, is_reserved);
             }
             stream.set_quorum_lacks_room(self.member.raft.quorum_lacks_room(context));
         }

@@ -42,6 +42,10 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
+    pub(super) fn release_memory(&mut self) {
+        self.entries.shrink_to_fit();
+    }
+
     pub(super) fn push(&mut self, entry: Entry) {
         self.entries.push((entry, None));
     }

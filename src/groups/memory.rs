@@ -1,35 +1,23 @@
-//! Divides a node's memory among its groups.
-//!
-//! The node counts what the groups hold, and reacts in this order as that grows:
-//!
-//! 1. The logs keep no records for lagging followers, and those in memory are compacted early.
-//! 2. Each group's windows and buffers shrink to about one record, which slows its publishers.
-//! 3. The streams in memory refuse messages.
-//!
-//! The streams in memory come first: every other part is a fraction of what they leave of the budget.
+//! Keeps a shard's [ledger](crate::ledger), and decides what it allows the groups.
 
 use alloc::boxed::Box;
-use core::ops::{Add, Sub};
+use core::mem::replace;
 
+use super::costs::{self, Cost, Held};
 use super::group::{Group, StateMachine};
+use crate::cluster::assignments::Assignments;
+use crate::cluster::headroom::Headroom;
+use crate::command::{ClientCommand, Command};
 use crate::context::Context;
 use crate::ids::ByteCount;
 use crate::internal::allowances::{Allowances, Share};
+use crate::ledger::{Holdings, Kind, Ledger, Part, Stage};
 use crate::limits::Limits;
+use crate::outbox::Outbox;
 use crate::raft::LogMemory;
-use crate::stream::open_batch_bytes;
-use crate::wire::StorageType;
+use crate::stream::costs::ROW;
 
-/// The divisors of the parts: logs with their buffers, the indexes of streams in files, and stream catchups.
-const LOGS: u64 = 8;
-const INDEXES: u64 = 8;
-const CATCHUPS: u64 = 16;
-/// The divisors of the messages that consumers have read, and of the atomic batches that are still open.
-const DELIVERIES: u64 = 16;
-const BATCHES: u64 = 4;
-const MIN_BATCHES: u64 = 1 << 20;
-/// The divisor of one load or read, of which every group may have one in flight.
-const LOAD: u64 = 1024;
+/// The least that one load or read may return. Every group may have one in flight.
 const MIN_LOAD: u64 = 64 << 10;
 /// The divisor of a group's limits while memory is short.
 const SHORT: u64 = 64;
@@ -39,13 +27,10 @@ const SHORT_MEMORY_LOG: u64 = 1024;
 const MIN_MEMORY_LOG: u64 = 1 << 10;
 /// The divisor of that limit at which such a log is compacted even during a catchup.
 const SHORT_MEMORY_LOG_IN_CATCHUP: u64 = 16;
-/// The bytes that a message in memory takes beyond those that its stream counts.
-const MESSAGE_OVERHEAD: u64 = 128;
-/// The bytes of an index's row that is not packed.
-const ROW: u64 = 24;
-/// The rows that any stream may keep, and the bytes that the streams in memory may always take.
-const MIN_ROWS: u64 = 8192;
-const MIN_STREAMS: u64 = 8 << 20;
+/// The copies of a snapshot that exist while it is written or sent.
+const SNAPSHOT_COPIES: u64 = 4;
+/// The least bytes that open batches, and the ids in a snapshot, may always take.
+const MIN_SHARE: u64 = 1 << 20;
 
 /// The bytes that a node holds for each purpose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,89 +45,35 @@ pub struct MemoryUse {
     /// Changes of stores that wait for the disk, clients' requests that are not answered, open atomic
     /// batches, and the messages that consumers have read.
     pub buffers: ByteCount,
-    /// The cache of recent messages, and an upper estimate of the indexes of streams in files.
+    /// The cache of recent messages, and the indexes of streams in files.
     pub caches: ByteCount,
     /// The records and messages that catchups have in flight or hold back.
     pub catchups: ByteCount,
     /// Whether the groups' windows are reduced, so that publishers wait longer.
     pub is_short: bool,
-}
-
-/// What one or more groups hold.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Held {
-    pub(crate) streams: u64,
-    pub(crate) logs: u64,
-    pub(crate) stores: u64,
-    pub(crate) catchups: u64,
-    pub(crate) deliveries: u64,
-    pub(crate) batches: u64,
-    /// The indexes' rows in memory, and the streams that have enough messages to give rows up.
-    rows: u64,
-    large_streams: u64,
-}
-
-impl Held {
-    fn of(group: &Group) -> Self {
-        let LogMemory { records, catchups } = LogMemory::of(&group.member.raft);
-        let logs = if group.in_memory { group.member.raft.log_bytes() } else { records };
-        let deliveries = if group.leading.is_some() { group.delivery_bytes } else { 0 };
-        let mut held = Self { logs, catchups, deliveries, ..Self::default() };
-        let Some(stream) = group.stream() else { return held };
-        let messages = stream.index().messages();
-        held.stores = stream.contents.store.bytes();
-        held.batches = open_batch_bytes(stream);
-        if stream.config().storage == StorageType::Memory {
-            held.streams = stream.stored_bytes() + messages * MESSAGE_OVERHEAD;
-        } else {
-            held.rows = stream.index().resident_rows();
-            held.large_streams = u64::from(messages > MIN_ROWS);
-        }
-        held
-    }
-
-    pub(crate) const fn indexes(&self) -> u64 {
-        self.rows * ROW
-    }
-
-    fn combine(self, other: Self, with: impl Fn(u64, u64) -> u64) -> Self {
-        Self {
-            streams: with(self.streams, other.streams),
-            logs: with(self.logs, other.logs),
-            stores: with(self.stores, other.stores),
-            catchups: with(self.catchups, other.catchups),
-            deliveries: with(self.deliveries, other.deliveries),
-            batches: with(self.batches, other.batches),
-            rows: with(self.rows, other.rows),
-            large_streams: with(self.large_streams, other.large_streams),
-        }
-    }
-}
-
-impl Add for Held {
-    type Output = Self;
-
-    fn add(self, other: Self) -> Self {
-        self.combine(other, u64::add)
-    }
-}
-
-impl Sub for Held {
-    type Output = Self;
-
-    fn sub(self, other: Self) -> Self {
-        self.combine(other, u64::sub)
-    }
+    /// All parts, also those that the driver and the clients' listener have reported.
+    pub ledger: Ledger,
+    /// The streams that remember message ids for less than their `duplicate_window`.
+    pub short_windows: u64,
 }
 
 /// The memory of one part of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
     adapts: bool,
-    budget: Option<u64>,
-    own: Held,
+    ledger: Ledger,
+    /// What the groups hold, and what the shard holds beside them.
+    of_groups: Held,
+    shared: Holdings,
     /// What the other shards held after their last round.
     pub(crate) elsewhere: Held,
+    /// What the driver and the listener have reported.
+    of_driver: Holdings,
+    of_listener: Holdings,
+    /// What the listener has been told, once it has reported.
+    announced: Option<Holdings>,
+    /// Whether the allowances may no longer follow from the ledger.
+    is_stale: bool,
     is_short: bool,
     /// The groups' limits, if there is a budget.
     limits: Option<Box<Limits>>,
@@ -150,18 +81,55 @@ pub(crate) struct Memory {
 
 impl Memory {
     pub(super) fn adapt(&mut self, budget: Option<ByteCount>, configured: &Limits) {
-        (self.adapts, self.budget) = (true, budget.map(ByteCount::get));
+        (self.adapts, self.is_stale) = (true, true);
+        self.ledger = Ledger::new(budget.map(ByteCount::get));
         self.derive_limits(configured);
     }
 
-    pub(crate) const fn own(&self) -> Held {
-        self.own
+    pub(super) fn note_driver(&mut self, part: Part, bytes: ByteCount) {
+        self.of_driver[part] = bytes.get();
     }
 
-    /// The budget and its state, without the parts.
-    pub(crate) fn summary(&self) -> MemoryUse {
-        let budget = self.budget.map(ByteCount::new);
-        MemoryUse { budget, is_short: self.is_short, ..MemoryUse::default() }
+    pub(crate) fn note_listener(&mut self, part: Part, bytes: ByteCount) {
+        self.of_listener[part] = bytes.get();
+        self.announced.get_or_insert_default();
+    }
+
+    /// Replaces bytes that belong to no group.
+    pub(crate) fn count(&mut self, part: Part, before: u64, now: u64) {
+        self.shared[part] = (self.shared[part] + now).saturating_sub(before);
+    }
+
+    /// Counts what the shard's groups share. Only one shard has the `assignments`.
+    pub(crate) fn count_shared(
+        &mut self,
+        catchups: u64,
+        out: &Outbox,
+        assignments: Option<&Assignments>,
+    ) {
+        self.shared[Part::Catchups] = catchups;
+        self.shared[Part::Recent] = out.clients.recent.bytes();
+        self.shared[Part::Streams] = assignments.map_or(0, costs::of_assignments);
+    }
+
+    pub(crate) fn own(&self) -> Held {
+        Held { parts: self.of_groups.parts + self.shared, ..self.of_groups }
+    }
+
+    /// The ledger of the whole process, if the node holds `all`.
+    pub(crate) fn ledger_with(&self, all: &Held) -> Ledger {
+        let mut ledger = self.ledger;
+        ledger.set_all(all.parts + self.of_driver + self.of_listener);
+        ledger
+    }
+
+    pub(crate) const fn is_short(&self) -> bool {
+        self.is_short
+    }
+
+    /// What the meta leader must know to place replicas here; `None` without a budget.
+    pub(crate) fn headroom(&self) -> Option<Headroom> {
+        Headroom::of(&self.ledger)
     }
 
     /// The limits that apply to each group now.
@@ -171,9 +139,11 @@ impl Memory {
 
     /// Call it whenever the configured limits change.
     pub(crate) fn derive_limits(&mut self, configured: &Limits) {
-        let Some(budget) = self.budget else { return self.limits = None };
+        if self.ledger.budget().is_none() {
+            return self.limits = None;
+        }
         let mut limits = configured.clone();
-        limits.load = limits.load.min(ByteCount::new((budget / LOAD).max(MIN_LOAD)));
+        limits.load = limits.load.min(ByteCount::new((self.ledger.step() / 2).max(MIN_LOAD)));
         if self.is_short {
             limits.append_entries_in_flight = 1;
             for limit in [
@@ -188,60 +158,117 @@ impl Memory {
         self.limits = Some(limits.into());
     }
 
-    /// The part of the budget that the streams in memory leave.
-    fn free(&self) -> Option<u64> {
-        Some(self.budget?.saturating_sub(self.own.streams + self.elsewhere.streams))
+    /// Lowers a configured limit of a part to what the ledger leaves it.
+    pub(crate) fn limit(&self, part: Part, configured: ByteCount) -> u64 {
+        configured.get().min(self.ledger.first_limit(part))
     }
 
-    /// The bytes that all stream catchups of the node may have in flight.
-    pub(crate) fn for_catchups(&self, configured: &Limits) -> u64 {
-        let max = configured.stream_catchups_in_flight.get();
-        self.free().map_or(max, |free| max.min(free / CATCHUPS).max(1))
-    }
-
-    /// Frees the records that a group can do without, and counts what it holds after a step.
-    pub(super) fn update(&mut self, group: &mut Group, allowed: Allowances, configured: &Limits) {
+    /// Frees the records that a group can do without, and counts what it holds after a step. Returns the
+    /// bytes by which that has changed.
+    pub(super) fn update(
+        &mut self,
+        group: &mut Group,
+        allowed: &Allowances,
+        configured: &Limits,
+    ) -> u64 {
         if allowed.adapts {
             let max = if self.is_short { configured.log_cache.get() / SHORT } else { u64::MAX };
             LogMemory::evict(&mut group.member.raft, allowed.spares_records, max);
         }
-        let held = Held::of(group);
-        self.own = self.own + held - core::mem::replace(&mut group.held, held);
+        let cost = Cost::of(group);
+        if cost == group.cost {
+            return 0;
+        }
+        let before = replace(&mut group.cost, cost);
+        self.of_groups.replace(&before, &cost);
+        if allowed.adapts { cost.distance(&before) } else { 0 }
     }
 
     pub(super) fn remove(&mut self, group: &Group) {
-        self.own = self.own - group.held;
+        self.of_groups.replace(&group.cost, &Cost::default());
     }
 
-    /// Decides what the totals allow.
-    pub(crate) fn review(&mut self, configured: &Limits) -> Allowances {
+    /// Brings the allowances up to date, and tells the listener of changes.
+    pub(crate) fn review(
+        &mut self,
+        allowed: &mut Allowances,
+        configured: &Limits,
+        listener: Option<&mut Outbox>,
+    ) {
         if !self.adapts {
-            return Allowances::default();
+            return;
         }
-        let (all, free) = (self.own + self.elsewhere, self.free());
-        let (used, part) = (all.logs + all.stores + all.catchups, free.map(|it| it / LOGS));
-        if self.is_short != part.is_some_and(|part| used > part) {
+        let all = self.own() + self.elsewhere;
+        let of_node = all.parts + self.of_driver;
+        let has_moved = self.ledger.set_all(of_node + self.of_listener);
+        if replace(&mut self.is_stale, false) || has_moved {
+            *allowed = self.allowances(&all, configured);
+        }
+        let ledger = &self.ledger;
+        let spare = configured.log_cache.get().saturating_mul(2);
+        allowed.spares_records = all.records <= spare.min(ledger.first_limit(Part::Recent));
+        if ledger.budget().is_none() {
+            return;
+        }
+        let share = |part: Part, min: u64| {
+            Some(Share { used: ledger.held()[part], max: ledger.first_limit(part).max(min) })
+        };
+        allowed.reads = share(Part::Reads, 0);
+        allowed.batches = share(Part::Batches, MIN_SHARE);
+        allowed.messages = share(Part::Messages, 0);
+        if let (Some(announced), Some(out)) = (&mut self.announced, listener) {
+            while let Some(part) = announced.follow(&of_node, ledger.step()) {
+                out.push(Command::Client(ClientCommand::Holds(
+                    part,
+                    ByteCount::new(of_node[part]),
+                )));
+            }
+        }
+        if self.is_short != ledger.is_over(Part::Logs) {
             self.is_short = !self.is_short;
             self.derive_limits(configured);
         }
-        let spare = configured.log_cache.get().saturating_mul(2).min(part.unwrap_or(u64::MAX) / 2);
-        let rows = free.map(|free| free / INDEXES / ROW / all.large_streams.max(1));
-        let for_streams = self.budget.map(|budget| (budget / 4 * 3).max(MIN_STREAMS));
+    }
+
+    /// The allowances that change only with the ledger's limits.
+    fn allowances(&self, all: &Held, configured: &Limits) -> Allowances {
+        let small_records = configured.log_catchup_records();
+        let usual = Allowances { adapts: true, small_records, ..Allowances::default() };
+        let ledger = &self.ledger;
+        if ledger.budget().is_none() {
+            return usual;
+        }
+        // New consumers and subjects are not refused only because ids have taken the last room.
+        let ids_have_room = ledger.room_for_data() > 4 * ledger.floor()
+            || ledger.held()[Part::Ids] < ledger.floor();
+        let is_full = |part: &&Part| match part {
+            Part::Process | Part::Reserved => false,
+            Part::Ids => !ids_have_room,
+            _ => part.kind() == Kind::Data && ledger.is_over(**part),
+        };
+        // The rows of the streams and the records of the logs each get half.
+        let for_indexes = ledger.first_limit(Part::Indexes) / 2;
+        let rows = for_indexes / ROW / all.large_streams.max(1);
+        let records = for_indexes / costs::RECORD / all.long_logs.max(1);
         Allowances {
-            adapts: true,
-            small_records: configured.log_catchup_records(),
-            spares_records: all.logs <= spare,
-            resident_messages: rows.map(|rows| rows.max(MIN_ROWS)),
-            deliveries: free.map(|free| Share { used: all.deliveries, max: free / DELIVERIES }),
-            batches: free
-                .map(|free| Share { used: all.batches, max: (free / BATCHES).max(MIN_BATCHES) }),
-            full: for_streams.filter(|max| all.streams > *max).map(|max| (all.streams, max)),
+            resident_messages: Some(rows.max(costs::MIN_ROWS)),
+            indexed_records: Some(records.max(costs::MIN_RECORDS)),
+            full: Part::ALL.iter().filter(is_full).fold(0, |bits, part| bits | 1 << *part as u32),
+            is_exhausted: ledger.is_over(Part::Messages)
+                && ledger.excess_of_data() > 2 * ledger.floor(),
+            snapshot_ids: Some(
+                (ledger.limit(Part::Logs, Stage::Wait) / SNAPSHOT_COPIES).max(MIN_SHARE),
+            ),
+            small_read: Some(ledger.small_message()),
+            ..usual
         }
     }
 
     /// Checks the running total.
     pub(super) fn check<'a>(&self, groups: impl Iterator<Item = &'a Group>) -> bool {
-        self.own == groups.fold(Held::default(), |sum, group| sum + group.held)
+        let mut sum = Held::default();
+        groups.for_each(|group| sum.replace(&Cost::default(), &group.cost));
+        self.of_groups == sum
     }
 }
 
@@ -270,6 +297,9 @@ impl Thresholds {
         } else {
             (full, 0)
         };
+        let (bytes, records) = (group.member.raft.log_bytes(), costs::records(group));
+        let is_long = allowed.indexed_records.is_some_and(|max| records > max);
+        let usual = if is_long && !is_plain { usual.min(bytes / 2) } else { usual };
         // A snapshot larger than the log that it frees would take disk bandwidth from the log.
         let usual = usual.max(MIN_MEMORY_LOG).min(full).max(group.member.raft.snapshot_bytes());
         Self { usual, forced: forced.min(full.saturating_mul(2)).max(usual.saturating_mul(2)) }

@@ -90,6 +90,7 @@ impl Group {
             && self.member.raft.is_opening()
         {
             stream.recall_firings(records, context.limits);
+            stream.contents.recall_ids(context, records);
         }
         self.member.raft.handle_loaded(context, load, records);
     }

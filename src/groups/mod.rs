@@ -11,13 +11,14 @@
 // responds to other servers. `routing` passes requests to leaders, and
 // `machines` has the plain groups that are created at run time. `liveness` follows the peers.
 // `disk_repair` and `recovery` bring damaged groups back into service.
-// `charges` and `footprint` count the bytes of streams, and `memory` divides the node's memory.
+// `charges` and `footprint` count the bytes of streams, `costs` their memory, and `memory` keeps the ledger.
 // `view` follows the coordinator, and `handover` passes on the leaderships of an unfit server.
 pub(crate) mod assigned;
 mod charges;
 mod compaction;
 pub(crate) mod consumer;
 pub(crate) mod control;
+pub(crate) mod costs;
 mod departure;
 mod disk_repair;
 mod events;
@@ -54,7 +55,9 @@ pub(crate) mod stream;
 mod stretch;
 pub(crate) mod succession;
 mod sweep;
+mod tidying;
 pub(crate) mod timers;
+pub(crate) mod totals;
 pub(crate) mod view;
 
 use alloc::collections::{BTreeMap, VecDeque};
@@ -111,15 +114,23 @@ use borrow_context;
 
 /// Applies what the totals of [`Memory`](memory::Memory) allow. The pool sizes the catchups of several shards.
 macro_rules! review_memory {
-    ($groups:ident) => {
-        $groups.pace.allowed = $groups.memory.review(&$groups.config.limits);
-        if $groups.siblings.workers == 0 {
-            let max = $groups.memory.for_catchups(&$groups.config.limits);
-            $crate::groups::size_budget(&mut $groups.budget, max, &$groups.config.limits);
+    ($groups:ident) => {{
+        let $crate::groups::Groups { memory, pace, budget, out, config, siblings, view, .. } =
+            &mut *$groups;
+        let assignments = siblings.is_home().then(|| view.assignments());
+        memory.count_shared(budget.total(), out, assignments);
+        memory.review(&mut pace.allowed, &config.limits, siblings.is_home().then_some(&mut *out));
+        if siblings.workers == 0 {
+            use $crate::ledger::Part;
+            let max = memory.limit(Part::Catchups, config.limits.stream_catchups_in_flight);
+            $crate::groups::size_budget(budget, max.max(1), &config.limits);
+            if let Some(clients) = pace.options.clients.as_ref().filter(|_| out.clients.enabled) {
+                out.clients.recent.resize(memory.limit(Part::Recent, clients.cache));
+            }
         }
-    };
+    }};
 }
-use review_memory;
+pub(crate) use review_memory;
 
 /// The replicas of one part of a node.
 #[derive(Debug)]
@@ -148,6 +159,7 @@ pub(crate) struct Groups {
     /// The names of all servers that are members of a group.
     pub(crate) peers: BTreeMap<PeerId, String>,
     timers: Timers,
+    tidying: tidying::Tidying,
     stretch: Stretch,
     pub(crate) view: View,
     /// The meta group, if the node is a member of one.
@@ -210,6 +222,7 @@ impl Groups {
             names: SortedMap::new(),
             peers: names_of_peers(&config),
             timers: Timers::default(),
+            tidying: tidying::Tidying::default(),
             stretch: Stretch::default(),
             view: View::default(),
             flushes: Flushes::default(),
@@ -315,7 +328,8 @@ impl Groups {
     /// The earliest deadline of a group, or the time at which the next group may flush.
     pub(crate) fn deadline(&self) -> Option<(Time, Wake)> {
         let flush = self.next_flush().map(|time| (time, Wake::Commands));
-        let free = self.pace.work.deadline().map(|time| (time, Wake::Work));
+        let free = earliest!(self.pace.work.deadline(), self.tidying.deadline());
+        let free = free.map(|time| (time, Wake::Work));
 
         earliest!(flush, free, self.timers.deadline())
     }

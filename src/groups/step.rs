@@ -7,6 +7,7 @@ use super::journal::Entry;
 use super::{Groups, borrow_context, review_memory};
 use crate::context::Context;
 use crate::ids::{GroupId, LoadId, Sequence};
+use crate::ledger::Part;
 use crate::stream::{Reader, Stream};
 use crate::time::Time;
 use crate::wake::{Wake, earliest};
@@ -68,12 +69,13 @@ impl Groups {
         };
         let context = borrow_context!(self, group.account, self.stretch.of(group, &self.config));
         let result = step(group, stream, context)?;
-        if group.delivery_bytes != group.held.deliveries {
-            self.memory.update(group, self.pace.allowed, &self.config.limits);
-            review_memory!(self);
-        }
         if group.member.raft.has_to_flush(self.memory.limits(&self.config.limits)) {
             self.flushes.insert(id);
+        }
+        if group.delivery_bytes != group.cost.of_part(Part::Reads) {
+            let change = self.memory.update(group, &self.pace.allowed, &self.config.limits);
+            self.tidying.note(self.now, id, change);
+            review_memory!(self);
         }
         Some(result)
     }
@@ -186,8 +188,8 @@ impl Groups {
             }
         }
         self.footprint.update(group);
-        self.memory.update(group, self.pace.allowed, &self.config.limits);
-        review_memory!(self);
+        let change = self.memory.update(group, &self.pace.allowed, &self.config.limits);
+        self.tidying.note(self.now, id, change);
         self.pace.pairs.watch(group.member.raft.others());
         match &group.machine {
             StateMachine::Stream(stream) if stream.is_uncounted() => self.pace.uncounted.insert(id),
@@ -198,11 +200,14 @@ impl Groups {
         }
         group.other_deadline = group.deadline_besides_raft();
         let deadline = earliest!(group.member.raft.deadline(), group.other_deadline);
-        if group.member.raft.has_to_flush(self.memory.limits(&self.config.limits)) {
-            self.flushes.insert(id);
-        }
         if !matches!(group.machine, StateMachine::Plain(_)) {
             self.journal.push_for(group.account, Entry::Stepped(id));
+        }
+        // The review may raise the limits under which the group flushes.
+        review_memory!(self);
+        let limits = self.memory.limits(&self.config.limits);
+        if self.slots.get(id).is_some_and(|group| group.member.raft.has_to_flush(limits)) {
+            self.flushes.insert(id);
         }
         self.set_timer(id, deadline);
     }

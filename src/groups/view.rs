@@ -21,6 +21,10 @@ pub(crate) struct View {
 }
 
 impl View {
+    pub(crate) const fn assignments(&self) -> &Assignments {
+        &self.assignments
+    }
+
     /// Updates the assignments, and returns the changes that the groups must follow.
     pub(crate) fn reassign(
         groups: &mut Groups,

@@ -13,6 +13,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use self::recent::Recent;
+use super::credits::Credits;
 use super::filter_tree::FilterTree;
 use crate::command::Answer;
 use crate::event::ClientMessage;
@@ -148,6 +149,8 @@ pub(crate) struct ClientLink {
     pub(super) max_payload: Option<u64>,
     /// What remains of this shard's part of the [`Room`](crate::event::ClientEvent::Room), in bytes.
     pub(crate) room: Option<u64>,
+    /// Set while the output is [rationed](crate::event::ClientEvent::Rationed).
+    pub(crate) credits: Option<Credits>,
     /// The subscriptions of each route, as the server knows them.
     pub(super) subscriptions: SortedMap<Route, Vec<Subscription>>,
     /// The subscriptions of the workers.

@@ -4,6 +4,8 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use crate::ledger::{PER_ALLOCATION, tree_bytes};
+
 /// Tokens that get a level of their own. The rest of a longer filter is compared as a whole, which
 /// limits the depth of recursion.
 const MAX_DEPTH: usize = 32;
@@ -64,6 +66,27 @@ impl<T> Children<T> {
         {
             *self = Self::One(Box::new(last));
         }
+    }
+
+    fn len(&self) -> usize {
+        match self {
+            Self::One(_) => 1,
+            Self::Map(map) => map.len(),
+        }
+    }
+
+    /// The memory that a child takes with its token, if it has this many earlier siblings.
+    fn bytes_of_child(siblings: usize, token: &[u8]) -> u64 {
+        let total = |children: usize| {
+            let entry = size_of::<(Box<[u8]>, FilterTree<T>)>() as u64;
+            match children {
+                0 => 0,
+                1 => entry + PER_ALLOCATION,
+                // The first node of a map has room for eleven.
+                _ => tree_bytes::<(Box<[u8]>, FilterTree<T>)>(children).max(11 * entry),
+            }
+        };
+        total(siblings + 1) - total(siblings) + token.len() as u64 + PER_ALLOCATION
     }
 
     fn is_empty(&self) -> bool {
@@ -131,24 +154,43 @@ impl<T> FilterTree<T> {
 
     /// Sets the value of a filter, and returns the previous one.
     pub fn insert(&mut self, filter: &[u8], value: T) -> Option<T> {
+        self.insert_counted(filter, value, &mut 0)
+    }
+
+    /// Like [`insert`](Self::insert), and adds the memory that the tree takes for it to `bytes`.
+    #[doc(hidden)]
+    pub fn insert_counted(&mut self, filter: &[u8], value: T, bytes: &mut u64) -> Option<T> {
         let node = tokens(filter).fold(self, |node, token| {
             node.has_wildcard |= matches!(token, b"*" | b">");
-            node.children.get_or_insert(token)
+            let siblings = node.children.len();
+            let child = node.children.get_or_insert(token);
+            if child.is_empty() {
+                *bytes += Children::<T>::bytes_of_child(siblings, token);
+            }
+            child
         });
         node.value.replace(value)
     }
 
     /// Removes a filter, and returns its value.
     pub fn remove(&mut self, filter: &[u8]) -> Option<T> {
-        self.remove_path(&tokens(filter).collect::<Vec<_>>())
+        self.remove_counted(filter, &mut 0)
     }
 
-    fn remove_path(&mut self, path: &[&[u8]]) -> Option<T> {
+    /// Like [`remove`](Self::remove), and subtracts the memory that this frees from `bytes`.
+    #[doc(hidden)]
+    pub fn remove_counted(&mut self, filter: &[u8], bytes: &mut u64) -> Option<T> {
+        self.remove_path(&tokens(filter).collect::<Vec<_>>(), bytes)
+    }
+
+    fn remove_path(&mut self, path: &[&[u8]], bytes: &mut u64) -> Option<T> {
         let Some((token, rest)) = path.split_first() else { return self.value.take() };
         let child = self.children.get_mut(token)?;
-        let value = child.remove_path(rest);
+        let value = child.remove_path(rest, bytes);
         if child.is_empty() {
             self.children.remove(token);
+            *bytes =
+                bytes.saturating_sub(Children::<T>::bytes_of_child(self.children.len(), token));
             self.has_wildcard = [b"*", b">"].iter().any(|it| self.children.get(&it[..]).is_some());
         }
         value

@@ -9,6 +9,7 @@ pub(crate) mod clock_lead;
 pub(crate) mod cluster_facts;
 pub(crate) mod contacts;
 pub mod context;
+pub(crate) mod credits;
 pub(crate) mod filter_tree;
 pub(crate) mod fitness;
 pub(crate) mod hashed;

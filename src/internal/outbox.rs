@@ -68,6 +68,13 @@ pub struct Outbox {
 }
 
 impl Outbox {
+    /// Gives back the capacity that a burst has left in the queues.
+    pub(crate) fn release_memory(&mut self) {
+        const KEPT: usize = 256;
+        self.commands.shrink_to(KEPT.max(2 * self.commands.len()));
+        self.clients.answers.shrink_to(KEPT.max(2 * self.clients.answers.len()));
+    }
+
     /// Creates an empty outbox. The first id of each kind is 1.
     pub fn new() -> Self {
         Self::default()

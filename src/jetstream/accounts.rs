@@ -268,6 +268,10 @@ impl Accounts {
                 self.is_standalone = true;
                 self.share_limits(groups);
             }
+            ClientEvent::Holds(part, bytes) => {
+                groups.memory.note_listener(part, bytes);
+                crate::groups::review_memory!(groups);
+            }
             ClientEvent::EnabledAccounts(names) => enable_only(groups, &names),
             ClientEvent::OfAccount(number, event) => {
                 self.with(groups, number as usize, |account, groups| {

@@ -36,6 +36,7 @@ use crate::groups::Groups;
 use crate::groups::siblings::{owns, pass_on};
 use crate::ids::{GroupId, PeerId};
 use crate::internal::client_link::{API, INBOX, Route};
+use crate::ledger::Part;
 use crate::options::ServerOptions;
 use crate::stream::Trace;
 use crate::time::Time;
@@ -94,7 +95,10 @@ impl JetStream {
                 self.route_client_message(groups, message);
             }
             ClientEvent::Interest { subject, queue, present } => {
-                self.parts.link.interest.set(&subject, queue, present);
+                let interest = &mut self.parts.link.interest;
+                let before = interest.bytes();
+                interest.set(&subject, queue, present);
+                groups.memory.count(Part::Subscriptions, before, interest.bytes());
                 self.hear(groups, ToShard::Interest(self.parts.link.number, subject));
             }
             ClientEvent::Discarded { subject, reply } => refuse_discarded(groups, &subject, &reply),
@@ -103,6 +107,7 @@ impl JetStream {
             | ClientEvent::EnabledAccounts(_)
             | ClientEvent::Quotas(_)
             | ClientEvent::Standalone
+            | ClientEvent::Holds(..)
             | ClientEvent::OfAccount(..) => {}
             ClientEvent::Importing(is_importing) => {
                 groups.out.clients.is_importing = is_importing;
@@ -130,7 +135,23 @@ impl JetStream {
             ClientEvent::Room(bytes) => {
                 let shards = groups.siblings.workers.max(1) as u64;
                 groups.out.clients.room = Some(bytes.get().div_ceil(shards));
+                if groups.out.clients.credits.take().is_some() {
+                    self.parts.delivery.resume();
+                }
                 self.parts.delivery.use_new_room(groups);
+                self.parts.gets.start_reads(groups, &mut self.parts.link);
+            }
+            ClientEvent::Rationed | ClientEvent::Credit(_) => {
+                let clients = &mut groups.out.clients;
+                if let ClientEvent::Credit(inbox) = event {
+                    let Some(credits) = &mut clients.credits else { return };
+                    credits.grant(groups.now, inbox);
+                } else {
+                    (clients.room, clients.credits) = (Some(0), Some(Default::default()));
+                }
+                self.parts.delivery.resume();
+                self.parts.delivery.use_new_room(groups);
+                self.parts.gets.retry_large(&groups.out);
                 self.parts.gets.start_reads(groups, &mut self.parts.link);
             }
             ClientEvent::SystemAccount(exists) => groups.out.has_system_account = exists,
@@ -172,6 +193,7 @@ impl JetStream {
     fn set_connection(&mut self, groups: &mut Groups, max_payload: Option<u64>) {
         let Parts { link, gets, transfers, delivery, .. } = &mut self.parts;
         groups.out.set_client_connection(max_payload);
+        groups.memory.count(Part::Subscriptions, link.interest.bytes(), 0);
         link.interest.clear();
         link.congested = false;
         delivery.connection_changed(groups);

@@ -15,6 +15,9 @@ use crate::ids::{ByteCount, Sequence};
 /// The first byte of a stored message: plain, or compressed.
 const MESSAGE_OPS: [u8; 2] = [4, 14];
 
+/// The length from which a read shares a message with the store.
+const MIN_SHARED: usize = 1024;
+
 /// The result of a group's [`StoreChange`]s.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -55,7 +58,10 @@ impl Store {
                 return (messages, Some(sequence));
             }
             left = left.saturating_sub(length);
-            messages.push(StoredMessage { sequence, record: record.clone() });
+            // A clone would add an allocation to the stored message, for as long as that exists.
+            let is_copied = self.copies && record.len() < MIN_SHARED;
+            let record = if is_copied { Bytes::copy_from_slice(record) } else { record.clone() };
+            messages.push(StoredMessage { sequence, record });
         }
         (messages, None)
     }

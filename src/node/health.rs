@@ -37,6 +37,8 @@ pub struct Checkup {
     pub assigned_consumers: u64,
     /// The reasons, other than an open group's, why the node is unhealthy.
     pub problems: Vec<String>,
+    /// The promises that the node cannot keep at present, although it serves.
+    pub warnings: Vec<String>,
     /// The reason why new clients should go to another server.
     pub unready: Option<String>,
     /// The number of groups whose proposals this node takes.
@@ -152,6 +154,15 @@ impl Checkup {
             totals.replicas += 1;
             totals.led += u64::from(status.role == Some(Role::Leader));
             totals.unhealthy += u64::from(!is_healthy && !is_applying);
+            let stream = node.pool.of_group(id).groups.stream(id);
+            if stream.is_some_and(|stream| stream.contents.window.is_short())
+                && self.warnings.len() < MAX_DESCRIBED
+            {
+                let name = &named.name;
+                self.warnings.push(format!(
+                    "{name}: message ids are kept for less than the duplicate_window"
+                ));
+            }
             if let Some(backlog) = node.consumer(id).map(|consumer| consumer.backlog())
                 && *backlog != Default::default()
                 && self.backlogs.len() < MAX_DESCRIBED
@@ -192,6 +203,12 @@ impl Checkup {
 
 /// Describes the result of [`Node::reached_storage_limit`].
 pub fn storage_problem(limit: &str) -> String {
+    if limit == "max_memory" {
+        return format!(
+            "{limit} is reached, so the node refuses new data, and its followers of streams in memory may \
+             fall behind: remove data or raise the limit"
+        );
+    }
     format!("{limit} is reached, so the node refuses publishes: remove messages or raise the limit")
 }
 

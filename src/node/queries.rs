@@ -10,11 +10,14 @@ use crate::config::Config;
 use crate::consumer::Consumer;
 use crate::event::Address;
 use crate::groups::Groups;
+use crate::groups::costs::Held;
 use crate::groups::group::Group;
-use crate::groups::memory::{Held, MemoryUse};
+use crate::groups::memory::MemoryUse;
+use crate::groups::totals::ReplicaTotals;
 use crate::ids::{ByteCount, GroupId, GroupName, Index, PeerId};
 use crate::internal::client_link::ClientCounters;
 use crate::internal::work::Work;
+use crate::ledger::{Kind, Part};
 use crate::machine::{ACCOUNT, PlacedGroup};
 use crate::options::Options;
 use crate::raft::{self, Health};
@@ -206,7 +209,7 @@ impl Node {
         );
         if memory.saturating_add(files) >= self.pool.home.groups.config.limits.stored_bytes.get() {
             Some("stored_bytes")
-        } else if self.pool.home.groups.pace.allowed.full.is_some() {
+        } else if self.pool.home.groups.pace.allowed.refuses_data() {
             Some("max_memory")
         } else if files > server?.disk.get() {
             Some("max_file_store")
@@ -283,21 +286,38 @@ impl Node {
     }
 }
 
+impl ReplicaTotals {
+    /// The totals of a node. It takes no time for each replica.
+    pub fn of(node: &Node) -> Self {
+        let mut totals = node.coordinator.host.groups.footprint.totals;
+        for shard in node.pool.shards() {
+            totals.replace(&Self::default(), &shard.groups.footprint.totals);
+        }
+        totals
+    }
+}
+
 impl MemoryUse {
     /// The bytes that a node holds for each purpose.
     pub fn of(node: &Node) -> Self {
         let all = || node.pool.shards().map(|it| &it.groups).chain([&node.coordinator.host.groups]);
         let held = all().fold(Held::default(), |sum, groups| sum + groups.memory.own());
-        let recent: u64 = all().map(|groups| groups.out.clients.recent.bytes()).sum();
         let accounts = node.pool.home.groups.out.links().count() as u32;
         let backlog: u64 = (0..accounts).map(|number| node.account_backlog(number)).sum();
+        let (memory, parts) = (&node.pool.home.groups.memory, held.parts);
+        let ledger = memory.ledger_with(&held);
+        let of_logs = parts[Part::Logs] - held.records - held.changes;
+        let buffers = held.changes + parts[Part::Batches] + parts[Part::Reads] + backlog;
         Self {
-            streams: ByteCount::new(held.streams),
-            logs: ByteCount::new(held.logs),
-            buffers: ByteCount::new(held.stores + held.batches + held.deliveries + backlog),
-            caches: ByteCount::new(held.indexes() + recent),
-            catchups: ByteCount::new(held.catchups + node.catchup_bytes()),
-            ..node.pool.home.groups.memory.summary()
+            budget: ledger.budget().map(ByteCount::new),
+            streams: ByteCount::new(parts[Part::Messages]),
+            logs: ByteCount::new(held.records),
+            buffers: ByteCount::new(buffers),
+            caches: ByteCount::new(parts.of_kind(Kind::Cache)),
+            catchups: ByteCount::new(of_logs + node.catchup_bytes()),
+            is_short: memory.is_short(),
+            ledger,
+            short_windows: held.short_windows,
         }
     }
 }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use crate::config::{Config, GroupKind};
 use crate::event::Event;
 use crate::ids::{ByteCount, GroupId};
+use crate::ledger::Part;
 use crate::options::{Options, Sharding};
 use crate::time::Duration;
 
@@ -36,6 +37,8 @@ pub struct Setup {
     pub generations: Option<Bytes>,
     /// See [`Event::Adapt`]. Default: `None`.
     pub memory_budget: Option<ByteCount>,
+    /// What the process takes of that budget without any data; see [`Event::Holds`]. Default: zero.
+    pub process_memory: ByteCount,
     /// Whether the disk can cut a stream, for [`Event::CutStreams`]. Default: false.
     pub cuts_streams: bool,
 }
@@ -52,6 +55,7 @@ impl Default for Setup {
             sharding: Sharding::new(1),
             generations: None,
             memory_budget: None,
+            process_memory: ByteCount::new(0),
             cuts_streams: false,
         }
     }
@@ -79,6 +83,8 @@ impl Setup {
         ]);
         events.extend(self.sets_aside.then_some(Event::RecoverGroups));
         events.extend(self.generations.clone().filter(|_| self.sets_aside).map(Event::Generations));
+        let process = Some(self.process_memory).filter(|bytes| bytes.get() > 0);
+        events.extend(process.map(|bytes| Event::Holds(Part::Process, bytes)));
         events.extend(self.cuts_streams.then_some(Event::CutStreams));
         events.extend(self.erases_ranges.then_some(Event::EraseRanges));
         events.extend(self.resident_messages.map(|resident| Event::PageIndexes { resident }));

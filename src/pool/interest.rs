@@ -7,6 +7,7 @@ use alloc::sync::Arc;
 
 use super::job::Worker;
 use crate::jetstream::Subscriptions;
+use crate::ledger::Part;
 use crate::shard::Shard;
 use crate::sorted::{SortedMap, SortedSet};
 
@@ -31,7 +32,9 @@ impl SharedInterest {
         }
         home.jetstream.share_interest(account, None);
         let index = self.accounts.entry(account).or_default();
+        let before = index.bytes();
         change(Arc::make_mut(index));
+        home.groups.memory.count(Part::Subscriptions, before, index.bytes());
         home.jetstream.share_interest(account, Some(index));
     }
 

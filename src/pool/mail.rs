@@ -74,7 +74,7 @@ impl Pool {
                     all.reviewed = all.reviewed.min(one.reviewed);
                 }
             }
-            ToCoordinator::Measured(used) => {
+            ToCoordinator::Measured(used, _) => {
                 others.for_each(|it| *used = it.footprint.add_to(*used))
             }
             ToCoordinator::Surveyed(listing) => others.for_each(|it| Tickets::list(it, listing)),

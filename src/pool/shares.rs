@@ -1,8 +1,9 @@
 //! Divides the node's limits among its shards, between two rounds.
 
 use super::Pool;
-use crate::groups::memory::Held;
+use crate::groups::costs::Held;
 use crate::groups::{Groups, size_budget};
+use crate::ledger::Part;
 use crate::time::Time;
 
 /// The part of a `limit` for one of `count` shards. It keeps its `own` bytes, and gets an equal share of
@@ -41,16 +42,17 @@ impl Pool {
             cached += out.clients.recent.bytes();
         }
         let count = self.workers.len() as u64 + 1;
-        for Groups { memory, budget, out, pace, config, .. } in self.groups_mut() {
+        for Groups { memory, budget, out, pace, config, siblings, .. } in self.groups_mut() {
             memory.elsewhere = held - memory.own();
-            pace.allowed = memory.review(&config.limits);
-            let catchups = memory.for_catchups(&config.limits);
+            memory.review(&mut pace.allowed, &config.limits, siblings.is_home().then_some(out));
+            let catchups = memory.limit(Part::Catchups, config.limits.stream_catchups_in_flight);
             size_budget(
                 budget,
                 part(catchups, in_flight, budget.total(), count).max(1),
                 &config.limits,
             );
-            let cache = pace.options.clients.as_ref().map_or(0, |it| it.cache.get());
+            let cache = pace.options.clients.as_ref();
+            let cache = cache.map_or(0, |clients| memory.limit(Part::Recent, clients.cache));
             let recent = &mut out.clients.recent;
             // A shard whose copies are never read again must not keep the others out.
             recent.resize(part(cache, cached, recent.bytes(), count).max(cache / count));

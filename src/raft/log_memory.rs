@@ -1,5 +1,6 @@
 //! What a member's log holds in memory, and the records that it can do without.
 
+use super::room::Medium;
 use super::{Follower, Raft};
 use crate::ids::Index;
 
@@ -18,6 +19,35 @@ impl LogMemory {
         let sent: u64 = peers.filter_map(|it| Some(it.session.as_ref()?.in_flight())).sum();
         let held = raft.state.follower().map(Follower::held).unwrap_or_default().get();
         Self { records: raft.log.cached().get().max(raft.log.unwritten()), catchups: sent + held }
+    }
+
+    /// Frees the unused capacity of a member's queues.
+    pub(crate) fn release_queues(raft: &mut Raft) {
+        raft.log.release_queues();
+        if let super::State::Leader(leader) = &mut raft.state {
+            leader.release_memory();
+        }
+    }
+
+    /// The copy of the last snapshot's data that a member keeps for its followers. Its state machine may
+    /// remove what no follower needs any more.
+    pub(crate) const fn snapshot_data(raft: &mut Raft) -> Option<&mut bytes::Bytes> {
+        raft.snapshots.data_mut()
+    }
+
+    /// Whether this member leads a follower that is nearly full.
+    pub(crate) fn has_full_follower(raft: &Raft) -> bool {
+        raft.state.leader().is_some_and(|leader| leader.peers.values().any(|peer| peer.disk_full))
+    }
+
+    /// The number of records in the log.
+    pub(crate) fn count(raft: &Raft) -> u64 {
+        raft.log.last().index.since(raft.log.base().index)
+    }
+
+    /// Declares whether the memory for the messages of a stream in memory is reserved.
+    pub(crate) const fn set_reserved(raft: &mut Raft, is_reserved: bool) {
+        raft.room.medium = if is_reserved { Medium::Unlimited } else { Medium::Memory };
     }
 
     /// The last record that no follower will ask this member for, as far as it knows.

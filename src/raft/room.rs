@@ -1,4 +1,4 @@
-//! A stream's follower whose disk is nearly full.
+//! A stream's follower whose disk is nearly full, or for a stream in memory its budget.
 //!
 //! It marks its acks, so that the leader refuses publishes that no quorum has room for. If the
 //! others have room, the group goes on, and this member stops taking messages before it uses up the
@@ -7,23 +7,33 @@
 
 use super::{Context, Log, Raft, State};
 use crate::ids::{Index, PeerId};
+use crate::ledger::Part;
 use crate::subject::Subject;
 use crate::wire::{AppendEntry, EntryKind, Op};
 
 /// The reply subject of a marked ack. Nobody sends to it, and other implementations ignore it.
 const DISK_FULL: &str = "$NRG.FULL";
 
+/// The place where a group's messages stay.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Medium {
+    /// It has no messages, or their room is reserved.
+    #[default]
+    Unlimited,
+    Disk,
+    Memory,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Room {
-    /// Whether the group is a stream with file storage.
-    applies: bool,
+    pub(super) medium: Medium,
     /// The highest commit index in a leader's live entries.
     pub(super) leader_commit: Index,
     /// Whether the next catchup request is sent although there is no room.
     pub(super) probes: bool,
 }
 
-/// Whether an ack with this reply subject comes from a member whose disk is nearly full.
+/// Whether an ack with this reply subject comes from a member that is nearly full.
 pub(super) fn is_marked(reply: Option<&Subject>) -> bool {
     reply.is_some_and(|reply| reply.as_bytes() == DISK_FULL.as_bytes())
 }
@@ -31,11 +41,20 @@ pub(super) fn is_marked(reply: Option<&Subject>) -> bool {
 impl Room {
     /// The reply subject for this member's acks.
     pub(super) fn ack_mark(&self, context: &Context<'_>) -> Option<Subject> {
-        (context.pace.disk_full && self.applies).then(|| Subject::from_static(DISK_FULL))
+        let is_full = match self.medium {
+            Medium::Unlimited => false,
+            Medium::Disk => context.pace.disk_full,
+            Medium::Memory => !context.pace.allowed.admits(Part::Messages),
+        };
+        is_full.then(|| Subject::from_static(DISK_FULL))
     }
 
     pub(super) fn is_exhausted(&self, context: &Context<'_>) -> bool {
-        context.pace.disk_exhausted && self.applies
+        match self.medium {
+            Medium::Unlimited => false,
+            Medium::Disk => context.pace.disk_exhausted,
+            Medium::Memory => context.pace.allowed.is_exhausted,
+        }
     }
 
     /// Whether this member leaves a record to the others for lack of room. It takes one from a
@@ -57,10 +76,10 @@ impl Room {
 impl Raft {
     /// Declares that the group's records hold messages that stay on disk.
     pub(crate) const fn stores_messages_on_disk(&mut self) {
-        self.room.applies = true;
+        self.room.medium = Medium::Disk;
     }
 
-    /// Whether this leader could commit only with the help of followers whose disks are nearly full.
+    /// Whether this leader could commit only with the help of followers that are nearly full.
     pub(crate) fn quorum_lacks_room(&self, context: &Context<'_>) -> bool {
         let State::Leader(leader) = &self.state else { return false };
         let is_full = |peer: &PeerId| leader.peers.get(peer).is_some_and(|it| it.disk_full);

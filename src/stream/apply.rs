@@ -208,8 +208,10 @@ impl Stream {
         if exact {
             self.contents.settle(context.out);
         }
+        self.contents.schedules.prune(&self.contents.index);
+        self.contents.lifetimes.prune(&self.contents.index);
         self.contents.persist_schedules(context.out, context.now);
-        self.contents.dedupe.expire(context.wall_time().as_timestamp());
+        self.contents.review_whole_window(context);
         Ok(())
     }
 

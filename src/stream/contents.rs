@@ -17,6 +17,7 @@ use super::schedule::Schedules;
 use super::staging::StagedBatch;
 use super::store::StoreQueue;
 use super::transform::SubjectTransform;
+use super::window::Window;
 use crate::command::StoreChange;
 use crate::event::StoreMark;
 use crate::ids::{GroupId, Index, Sequence, StoreId, Term};
@@ -45,6 +46,7 @@ pub(crate) struct Contents {
     pub(super) sync: Subject,
     pub(super) index: StreamIndex,
     pub(super) dedupe: Dedupe,
+    pub(crate) window: Window,
     pub(super) retention: RetentionLimits,
     pub(super) lifetimes: Lifetimes,
     pub(super) schedules: Schedules,
@@ -84,8 +86,10 @@ pub(crate) struct Contents {
     pub(crate) store: StoreQueue,
     /// Whether the store has corrupt messages, and no rescan has begun for them.
     pub(super) rescan_requested: bool,
-    /// Whether this leader refuses publishes, because too many followers' disks are full.
+    /// Whether this leader refuses publishes, because too many followers are full.
     pub(super) quorum_lacks_room: bool,
+    /// Whether the stream is in memory, and within what the ledger has reserved for it.
+    pub(crate) is_reserved: bool,
     /// Whether the store's mark is up to date.
     marked: bool,
 }
@@ -113,6 +117,7 @@ impl Contents {
             sync,
             index: StreamIndex::new(key),
             dedupe: Dedupe::new(key, config.duplicate_window, ids),
+            window: Window::default(),
             retention: RetentionLimits::of(config),
             lifetimes: Lifetimes::of(config),
             schedules: Schedules::new(config.allow_msg_schedules),
@@ -135,14 +140,14 @@ impl Contents {
             store: StoreQueue::new(group),
             rescan_requested: false,
             quorum_lacks_room: false,
+            is_reserved: false,
             marked: true,
         }
     }
 
-    /// Clears everything derived from the messages, before they are read again.
+    /// Clears what is derived from the messages, before they are read again. The ids outlive them.
     pub(super) fn forget_messages(&mut self) {
         self.index.reset();
-        self.dedupe.clear();
         drop(self.lifetimes.clear());
         self.schedules.clear();
         (self.last_message_id, self.last_time) = (Some(Vec::new()), 0);

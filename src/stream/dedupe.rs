@@ -1,10 +1,10 @@
 //! The message ids within a stream's duplicate window, so that a message published twice is stored
 //! once.
 //!
-//! An id is kept as its keyed 128-bit hash, and takes 32 bytes plus a table slot whatever its
-//! length. Only the leader consults the ids, so they are not part of the stream's state. Every
-//! replica keeps them so that it can take over. Ids in flight exist only on the leader, and are
-//! dropped when its leadership ends (nats-server pull request 6486).
+//! An id is kept as its 128-bit hash, and takes 32 bytes plus a table slot whatever its length. Only
+//! the leader consults the ids, so they are not part of the stream's state. Every replica keeps them
+//! so that it can take over. Ids in flight exist only on the leader, and are dropped when its
+//! leadership ends (nats-server pull request 6486).
 
 use alloc::collections::VecDeque;
 
@@ -12,31 +12,39 @@ use hashbrown::HashTable;
 use siphasher::sip128::SipHasher13;
 
 use crate::ids::Sequence;
+use crate::wire::KnownId as Id;
 
 /// nats-server's default duplicate window: two minutes, in nanoseconds.
 const DEFAULT_WINDOW: i64 = 120_000_000_000;
 
+/// The ids that a stream may keep however full the memory is.
+const MIN_IDS: usize = 1024;
+
 /// The ids of one stream.
 #[derive(Debug)]
 pub struct Dedupe {
-    hasher: SipHasher13,
+    /// Makes the places in the table unpredictable.
+    key: u64,
     window: i64,
     max: usize,
-    /// In the order in which they were seen.
+    /// In the order in which they were seen. The sequence is zero while an id is in flight, and the
+    /// highest one once that was withdrawn.
     ids: VecDeque<Id>,
-    /// The number of ids popped from the front. Positions in `places` include this offset.
-    gone: u64,
+    /// The number of ids popped from the front, modulo 2^32. Positions in `places` include this offset.
+    gone: u32,
     /// Positions by hash. Only looked up, never iterated, which keeps the core deterministic.
-    places: HashTable<u64>,
+    places: HashTable<u32>,
     in_flight: usize,
+    /// Whether the memory has room for more ids. If not, each new one replaces the oldest.
+    pub(super) may_grow: bool,
+    /// The latest timestamp of an id that was dropped for lack of room.
+    pub(super) dropped: Option<i64>,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Id {
-    hash: u128,
-    /// Zero while it is proposed and not yet applied.
-    sequence: Sequence,
-    timestamp: i64,
+/// An id's hash. It is the same on all replicas, so that a snapshot can carry it. A publisher who could
+/// find a collision gains nothing, because it may as well use the id itself.
+pub(super) fn hash(id: &[u8]) -> u128 {
+    SipHasher13::new_with_keys(0x6a65_7477, 1).hash(id).as_u128()
 }
 
 /// The status of a known id.
@@ -53,13 +61,15 @@ impl Dedupe {
     /// of two minutes, and a negative one disables deduplication.
     pub fn new(key: u64, window: i64, max: usize) -> Self {
         Self {
-            hasher: SipHasher13::new_with_keys(key, 1),
+            key,
             window: or_default(window),
-            max,
+            max: max.min(i32::MAX as usize),
             ids: VecDeque::new(),
             gone: 0,
             places: HashTable::new(),
             in_flight: 0,
+            may_grow: true,
+            dropped: None,
         }
     }
 
@@ -81,7 +91,7 @@ impl Dedupe {
     /// Looks up an id.
     pub fn find(&mut self, id: &[u8], now: i64) -> Option<Seen> {
         self.expire(now);
-        let hash = self.hash(id);
+        let hash = hash(id);
         let known = self.ids.get(self.position(hash)?)?;
         match known.sequence {
             Sequence::ZERO => Some(Seen::InFlight),
@@ -93,32 +103,35 @@ impl Dedupe {
 
     /// Records an id as in flight.
     pub fn propose(&mut self, id: &[u8], now: i64) {
-        self.insert(Id { hash: self.hash(id), sequence: Sequence::ZERO, timestamp: now });
+        self.insert(Id { hash: hash(id), sequence: Sequence::ZERO, timestamp: now });
     }
 
     /// Records that a message with this id was stored.
     pub fn store(&mut self, id: &[u8], sequence: Sequence, timestamp: i64) {
-        let hash = self.hash(id);
+        let hash = hash(id);
         let stored = Id { hash, sequence, timestamp };
         let known = self.position(hash).and_then(|position| self.ids.get_mut(position));
-        match known.filter(|known| known.sequence == Sequence::ZERO) {
-            Some(known) => {
+        match known {
+            Some(known) if known.sequence == Sequence::ZERO => {
                 *known = stored;
                 self.in_flight -= 1;
             }
-            None => self.insert(stored),
+            // A snapshot or the log has brought this message's id already, or that of a later one.
+            Some(known) if known.timestamp == timestamp => known.sequence = sequence,
+            Some(known) if known.timestamp > timestamp && known.sequence > sequence => {}
+            _ => self.insert(stored),
         }
     }
 
     /// Forgets an id that was proposed, as its message was not stored.
     pub fn withdraw(&mut self, id: &[u8]) {
-        let hash = self.hash(id);
+        let hash = hash(id);
         let Some(position) = self.position(hash) else { return };
         if let Some(known) = self.ids.get_mut(position).filter(|id| id.sequence == Sequence::ZERO) {
             // The entry stays in the queue, but the table no longer points to it.
             known.sequence = Sequence::MAX;
             self.in_flight -= 1;
-            self.unplace(hash, self.gone + position as u64);
+            self.unplace(hash, position);
         }
     }
 
@@ -141,7 +154,7 @@ impl Dedupe {
                 id.sequence = Sequence::MAX;
                 let hash = id.hash;
                 self.in_flight -= 1;
-                self.unplace(hash, self.gone + position as u64);
+                self.unplace(hash, position);
             }
         }
     }
@@ -153,84 +166,122 @@ impl Dedupe {
         {
             self.forget_oldest();
         }
+        self.shrink();
     }
 
     /// The first message whose id is within the window.
     pub(super) fn oldest(&self, now: i64) -> Option<Sequence> {
-        let current = self.ids.iter().filter(|id| now.saturating_sub(id.timestamp) < self.window);
-        current.map(|id| id.sequence).filter(|sequence| *sequence > Sequence::ZERO).min()
+        self.current(now).map(|id| id.sequence).min()
     }
 
-    fn hash(&self, id: &[u8]) -> u128 {
-        self.hasher.hash(id).as_u128()
+    /// The ids of stored messages that are within the window, about in the order of their age.
+    pub(super) fn current(&self, now: i64) -> impl DoubleEndedIterator<Item = &Id> {
+        let is_stored = |id: &&Id| id.sequence != Sequence::ZERO && id.sequence != Sequence::MAX;
+        self.ids.iter().filter(is_stored).filter(move |id| self.end_of(id.timestamp) > now)
+    }
+
+    /// The time at which the window of a message with this timestamp ends.
+    pub(super) const fn end_of(&self, timestamp: i64) -> i64 {
+        timestamp.saturating_add(self.window)
+    }
+
+    /// The time at which [`expire`](Self::expire) has work.
+    pub(super) fn next_expiry(&self) -> Option<i64> {
+        self.ids.front().map(|id| self.end_of(id.timestamp))
+    }
+
+    /// Adds an id from a snapshot or the log, unless it is known for the same or a later message.
+    pub(super) fn recall(&mut self, id: Id) {
+        let known = self.position(id.hash).and_then(|position| self.ids.get(position));
+        if known.is_none_or(|known| known.timestamp < id.timestamp) {
+            self.insert(id);
+        }
+    }
+
+    /// The memory of the ids.
+    pub(super) fn bytes(&self) -> u64 {
+        (self.ids.capacity() * size_of::<Id>() + self.places.allocation_size()) as u64
     }
 
     /// An id's position in `ids`.
     fn position(&self, hash: u128) -> Option<usize> {
-        let is = |place: &u64| self.at(*place).is_some_and(|id| id.hash == hash);
-        let place = self.places.find(table_hash(hash), is)?;
-        usize::try_from(place - self.gone).ok()
+        let is = |place: &u32| self.at(*place).is_some_and(|id| id.hash == hash);
+        let place = self.places.find(table_hash(self.key, hash), is)?;
+        Some(place.wrapping_sub(self.gone) as usize)
     }
 
-    fn at(&self, place: u64) -> Option<&Id> {
-        self.ids.get(usize::try_from(place.checked_sub(self.gone)?).ok()?)
+    fn at(&self, place: u32) -> Option<&Id> {
+        self.ids.get(place.wrapping_sub(self.gone) as usize)
     }
 
     fn insert(&mut self, id: Id) {
         if self.window <= 0 || self.max == 0 {
             return;
         }
-        if self.ids.len() >= self.max {
-            self.forget_oldest();
-        }
+        self.make_room();
         if let Some(position) = self.position(id.hash) {
             // The newer entry counts. The older one stays in the queue, unreferenced.
-            self.unplace(id.hash, self.gone + position as u64);
+            self.unplace(id.hash, position);
         }
-        let place = self.gone + self.ids.len() as u64;
+        let place = self.gone.wrapping_add(self.ids.len() as u32);
         self.ids.push_back(id);
         self.in_flight += usize::from(id.sequence == Sequence::ZERO);
-        let (gone, ids) = (self.gone, &self.ids);
-        self.places.insert_unique(table_hash(id.hash), place, |place| {
-            // Every position in the table is at least `gone`, and refers to a queued id.
-            ids.get((*place - gone) as usize).map_or(0, |id| table_hash(id.hash))
-        });
+        let rehash = rehasher(self.key, &self.ids, self.gone);
+        self.places.insert_unique(table_hash(self.key, id.hash), place, rehash);
+    }
+
+    /// Makes room for one more id.
+    fn make_room(&mut self) {
+        let count = self.ids.len();
+        let is_full = count == self.ids.capacity();
+        if count >= self.max || is_full && count >= MIN_IDS && !self.may_grow {
+            self.dropped = self.dropped.max(self.ids.front().map(|id| id.timestamp));
+            self.forget_oldest();
+        } else if is_full && count >= MIN_IDS {
+            // Doubling would take far more than the ledger has admitted.
+            self.ids.reserve_exact(count / 8);
+        }
     }
 
     fn forget_oldest(&mut self) {
         let Some(id) = self.ids.front().copied() else { return };
-        self.unplace(id.hash, self.gone);
+        self.unplace(id.hash, 0);
         self.ids.pop_front();
-        self.gone += 1;
+        self.gone = self.gone.wrapping_add(1);
         self.in_flight -= usize::from(id.sequence == Sequence::ZERO);
-        if self.ids.capacity() > 1024 && self.ids.len() * 4 < self.ids.capacity() {
-            self.shrink();
+    }
+
+    /// Releases the memory of expired ids, once they were the majority.
+    fn shrink(&mut self) {
+        let count = self.ids.len();
+        if count * 2 < self.ids.capacity() && (count == 0 || self.ids.capacity() > MIN_IDS) {
+            self.ids.shrink_to(count + count / 8);
+            self.places.shrink_to(count, rehasher(self.key, &self.ids, self.gone));
         }
     }
 
-    /// Releases unused memory.
-    fn shrink(&mut self) {
-        self.ids.shrink_to(self.ids.len() * 2);
-        let (gone, ids) = (self.gone, &self.ids);
-        self.places.shrink_to(self.places.len() * 2, |place| {
-            ids.get((*place - gone) as usize).map_or(0, |id| table_hash(id.hash))
-        });
-    }
-
-    fn unplace(&mut self, hash: u128, place: u64) {
-        if let Ok(entry) = self.places.find_entry(table_hash(hash), |found| *found == place) {
+    fn unplace(&mut self, hash: u128, position: usize) {
+        let place = self.gone.wrapping_add(position as u32);
+        let found = self.places.find_entry(table_hash(self.key, hash), |found| *found == place);
+        if let Ok(entry) = found {
             entry.remove();
         }
     }
+}
+
+/// Finds the table's hash for a place in it. Each refers to a queued id.
+fn rehasher(key: u64, ids: &VecDeque<Id>, gone: u32) -> impl Fn(&u32) -> u64 {
+    move |place| ids.get(place.wrapping_sub(gone) as usize).map_or(0, |id| table_hash(key, id.hash))
 }
 
 const fn or_default(window: i64) -> i64 {
     if window == 0 { DEFAULT_WINDOW } else { window }
 }
 
-/// The half of an id's hash that the table uses.
-const fn table_hash(hash: u128) -> u64 {
-    hash as u64
+/// The hash that the table uses.
+const fn table_hash(key: u64, hash: u128) -> u64 {
+    let product = (hash as u64 ^ key) as u128 * ((hash >> 64) as u64 ^ key.rotate_left(32)) as u128;
+    product as u64 ^ (product >> 64) as u64
 }
 
 #[cfg(test)]

@@ -24,8 +24,8 @@
 //! * Recovery: `catchup` fetches a snapshot's messages, `repair` rebuilds the index from the store
 //!   and fetches lost or wrong messages, and `scrub` finds replicas that differ. These borrow a
 //!   `turn` and return outcomes, on which `recovery`, `serving` and `sole_replica` act. `space`
-//!   applies the storage limit to fetched messages.
-//! * Helpers: `duration`, `fetch`, `read`, `state` and `invariants`.
+//!   applies the storage limit to fetched messages. `window` carries the message ids over a restart.
+//! * Helpers: `costs`, `duration`, `fetch`, `read`, `state` and `invariants`.
 
 pub mod catchup;
 pub mod dedupe;
@@ -34,6 +34,7 @@ pub mod index;
 mod apply;
 mod changes;
 pub(crate) mod contents;
+pub(crate) mod costs;
 pub(crate) mod duration;
 mod fetch;
 mod from_backup;
@@ -66,6 +67,7 @@ mod tests;
 pub(crate) mod trail;
 mod transform;
 pub(crate) mod turn;
+pub(crate) mod window;
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -121,7 +123,7 @@ pub(crate) use publish::{Publisher, Replaced, without_api_level, without_source}
 pub(crate) use reconfigure::check_described;
 pub(crate) use repair::fetch::Donor;
 pub use scrub::{Compared, Difference};
-pub use state::{Snapshot, decode_snapshot};
+pub use state::{Snapshot, decode_snapshot, ids_in_snapshot};
 
 /// One replica of a stream.
 #[derive(Debug)]
@@ -320,11 +322,6 @@ fn complete(config: &mut StreamConfig) {
         // A schedule replaces the previous one by a rollup.
         (config.allow_rollup_hdrs, config.deny_purge) = (true, false);
     }
-}
-
-/// The bytes of the atomic batches that a stream's publishers are still sending.
-pub(crate) fn open_batch_bytes(stream: &Stream) -> u64 {
-    stream.leadership().map_or(0, |it| it.batches.bytes())
 }
 
 /// Has a stream's store note the last record that it has applied.
@@ -546,6 +543,7 @@ impl Stream {
             return false;
         }
         let Some(data) = self.state_snapshot(context) else { return false };
+        self.contents.check_snapshot_of_ids(context, &self.peers.members);
         self.contents.persist_schedules_now(context.out, context.now);
         self.contents.write_mark(context.out);
         let through = self.contents.store.sync(context.out);
@@ -672,6 +670,8 @@ impl Stream {
     pub(crate) fn release_memory(&mut self) {
         self.remover.release_memory();
         self.notices.shrink_to_fit();
+        self.contents.removal.release_memory();
+        self.contents.store.release_memory();
         if let Some(leadership) = &mut self.leadership {
             leadership.release_memory();
         }
@@ -697,12 +697,15 @@ impl Stream {
         let restore = if let Phase::Restoring(it) = &self.phase { it.next_step() } else { None };
         let paging = self.contents.index.paging_deadline();
         let step = earliest!(self.suspension.until, self.suspension.search, restore, paging);
+        let ids = self.contents.window.deadline(&self.contents.dedupe, self.wall);
+        let expiry = earliest!(expiry, ids.map(|time| (time, Wake::Expiry)));
         earliest!(catchup, expiry, publisher, comparison, step.map(|time| (time, Wake::Work)))
     }
 
     /// Handles an expired [`deadline`](Self::deadline).
     pub fn handle_deadline(&mut self, context: &mut Context<'_>) {
         self.take_step(context);
+        self.contents.review_window(context);
         self.server.handle_deadline(context);
         if let Phase::Stopped(stopped) = &mut self.phase {
             stopped.handle_deadline(context);

@@ -237,6 +237,7 @@ impl Stream {
         let erased_at = ConfigureStream::erased_at(data, context.limits);
         self.contents.erased_at = self.contents.erased_at.max(erased_at);
         self.contents.schedules.recall.read_snapshot(index, data, context.limits);
+        self.contents.install_ids(context, data);
         let target = Target { index, term, snapshot };
         match &self.phase {
             Phase::Stopped(_) => {}

@@ -39,6 +39,10 @@ pub(super) struct Removal {
 }
 
 impl Removal {
+    pub(super) fn release_memory(&mut self) {
+        self.ended.shrink_to_fit();
+    }
+
     /// Grants the allowance of one step, once for each time. All events of a driver's turn share it.
     pub(super) fn begin_step(&mut self, context: &Context<'_>) {
         if self.granted.replace(context.now) != Some(context.now) {

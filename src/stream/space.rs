@@ -5,8 +5,10 @@
 
 use thiserror::Error;
 
+use super::contents::Contents;
 use super::{Phase, Stream};
 use crate::context::Context;
+use crate::internal::allowances::Share;
 use crate::limits::Limits;
 use crate::time::Duration;
 use crate::wire::StorageType;
@@ -28,6 +30,11 @@ pub(crate) enum NoSpace {
          raise the limit"
     )]
     OverCapacity { stored: u64, setting: &'static str, limit: u64 },
+    #[error(
+        "the memory budget is used up: the streams in memory take {stored} bytes; remove messages or \
+         raise max_memory"
+    )]
+    OverBudget { stored: u64 },
 }
 
 impl NoSpace {
@@ -54,9 +61,6 @@ impl NoSpace {
         storage: StorageType,
         staged: u64,
     ) -> Result<(), Self> {
-        if let (StorageType::Memory, Some((stored, limit))) = (storage, context.pace.allowed.full) {
-            return Err(Self::OverCapacity { stored, setting: "75 % of the memory budget", limit });
-        }
         let Some(server) = &context.pace.options.server else { return Ok(()) };
         let [memory, files] = context.pace.stored_on_node();
         let (stored, setting, limit) = match storage {
@@ -70,10 +74,22 @@ impl NoSpace {
         }
     }
 
+    /// Checks that the memory budget has room for the messages that a catchup fetches.
+    pub(super) fn check_budget(context: &Context<'_>, contents: &Contents) -> Result<(), Self> {
+        let allowed = &context.pace.allowed;
+        let is_limited = contents.retention.storage == StorageType::Memory && !contents.is_reserved;
+        match allowed.messages.filter(|_| allowed.is_exhausted && is_limited) {
+            Some(Share { used, .. }) => Err(Self::OverBudget { stored: used }),
+            None => Ok(()),
+        }
+    }
+
     /// How long the replica waits before it tries again.
     pub(super) const fn retry_delay(self, context: &Context<'_>) -> Duration {
         match self {
-            Self::Full { .. } | Self::OverCapacity { .. } => context.timers.catchup_silence,
+            Self::Full { .. } | Self::OverCapacity { .. } | Self::OverBudget { .. } => {
+                context.timers.catchup_silence
+            }
             Self::Counting | Self::DiskFull => context.timers.catchup_retry,
         }
     }

@@ -48,6 +48,12 @@ impl Snapshot {
     }
 }
 
+/// The number of message ids in a snapshot.
+#[doc(hidden)]
+pub fn ids_in_snapshot(data: &[u8]) -> usize {
+    ConfigureStream::message_ids(data).map_or(0, Iterator::count)
+}
+
 /// Decodes a snapshot whose state is in the binary or the legacy format.
 ///
 /// # Errors
@@ -155,21 +161,25 @@ impl Stream {
         self.peers.others.iter().all(|peer| !self.legacy.contains(peer))
     }
 
-    /// Encodes a snapshot that every member can read: the configuration from the log, if any, then
-    /// the state. Returns `None` if the legacy format is needed and would list more deleted
+    /// Encodes a snapshot that every member can read: the configuration from the log, if any, the
+    /// message ids, then the state. Returns `None` if the legacy format is needed and would list more deleted
     /// sequences than the limits allow. Upstream: `stateSnapshot`.
     pub fn state_snapshot(&self, context: &Context<'_>) -> Option<Bytes> {
         let state = self.encoded_state(context)?;
-        let Some(configured) = self.contents.configuration_entry() else { return Some(state) };
         let mut snapshot = BytesMut::new();
-        let ended = self.contents.schedules.ended(&self.contents.index);
-        configured.encode_with_erasure(
-            ended,
-            &self.contents.schedules.next_firings(&self.contents.index),
-            self.contents.erased_at,
-            longest_json(context.limits),
-            &mut snapshot,
-        );
+        if let Some(configured) = self.contents.configuration_entry() {
+            configured.encode_with_erasure(
+                self.contents.schedules.ended(&self.contents.index),
+                &self.contents.schedules.next_firings(&self.contents.index),
+                self.contents.erased_at,
+                longest_json(context.limits),
+                &mut snapshot,
+            );
+        }
+        self.contents.encode_ids(context, &self.peers.members, &mut snapshot);
+        if snapshot.is_empty() {
+            return Some(state);
+        }
         snapshot.extend_from_slice(&state);
         Some(snapshot.freeze())
     }

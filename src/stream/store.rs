@@ -88,6 +88,10 @@ impl StoreQueue {
         }
     }
 
+    pub(super) fn release_memory(&mut self) {
+        self.waiting.shrink_to_fit();
+    }
+
     /// Bytes that the store has not written yet.
     pub(crate) const fn bytes(&self) -> u64 {
         self.bytes

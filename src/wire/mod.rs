@@ -120,6 +120,7 @@ pub use ext::comparison::{Comparison, ComparisonMessage};
 pub use ext::configure_stream::ConfigureStream;
 #[doc(hidden)]
 pub use ext::control;
+pub(crate) use ext::message_ids::{ID_BYTES, KnownId, MessageIds, Omitted};
 pub use ext::range_digest::RangeDigest;
 #[doc(hidden)]
 pub use ext::record_request::RecordRequest;

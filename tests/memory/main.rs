@@ -9,6 +9,7 @@ mod formats;
 mod golden;
 mod index;
 mod large_state;
+mod ledger;
 mod pages;
 mod wire;
 mod wire_json;

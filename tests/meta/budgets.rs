@@ -168,7 +168,7 @@ fn busy_streams_and_their_catchups_share_one_budget() {
             if round == 12 {
                 // The stopped server lacks 72 MiB, of which the leaders spare a part.
                 let spared = (0..2).map(|at| MemoryUse::of(servers.node(at)).logs.get()).max();
-                assert!(spared <= Some(budget.map_or(33 * MIB, |it| it / 16)), "{spared:?}");
+                assert!(spared <= Some(budget.map_or(33 * MIB, |it| it / 4)), "{spared:?}");
                 servers.create_node(2);
                 servers.open_disk(2);
             }
@@ -185,7 +185,8 @@ fn busy_streams_and_their_catchups_share_one_budget() {
         );
         servers.peak / MIB
     });
-    assert!(peaks[0] > 64 && peaks[1] <= 16, "{peaks:?} MiB");
+    // Half of the free memory.
+    assert!(peaks[0] > 64 && peaks[1] <= 28, "{peaks:?} MiB");
 }
 
 #[test]
@@ -197,9 +198,9 @@ fn a_stream_in_memory_refuses_messages_at_three_quarters_of_the_budget() {
         assert!(ids.iter().all(|id| servers.answers.contains_key(id)));
         ids.iter().all(|id| servers.is_stored(id))
     };
-    assert_eq!((0..32).take_while(|_| stores_more(&mut servers)).count(), 24);
+    assert_eq!((0..32).take_while(|_| stores_more(&mut servers)).count(), 23);
     assert_eq!(servers.node(leader).reached_storage_limit(), Some("max_memory"));
-    assert!(MemoryUse::of(servers.node(leader)).streams.get() > 24 * MIB);
+    assert!(MemoryUse::of(servers.node(leader)).streams.get() > 24 * MIB - MIB / 8);
 
     servers.ask(
         leader,
@@ -259,12 +260,13 @@ fn consumers_of_large_messages_take_turns_within_the_budget() {
         servers.wait(fsync);
         // Each delivery is held until its fsync ends.
         let count = servers.received("in.*").len();
-        assert!(count <= 8, "{count} at once");
+        assert!(count <= 28, "{count} at once");
         delivered += count;
         peak = peak.max(MemoryUse::of(servers.node(0)).buffers.get());
     }
     assert_eq!(delivered, CONSUMERS * 3);
-    assert!((MIB / 2..2 * MIB).contains(&peak), "{peak}");
+    // Half of the free memory.
+    assert!((6 * MIB..7 * MIB + MIB / 4).contains(&peak), "{peak}");
     assert_eq!(MemoryUse::of(servers.node(0)).buffers.get(), 0);
 }
 
@@ -291,12 +293,27 @@ fn large_messages_wait_for_room_in_the_clients_output_and_small_ones_pass() {
         assert_eq!(servers.received("in.*"), [], "{subject}");
         let small = servers.request("$JS.API.DIRECT.GET.S", "", r#"{"seq":2}"#).unwrap();
         assert_eq!(small.payload.len(), 10);
-        let mut answered = 0;
+
+        // With credits, the last in line need not wait for the others.
+        servers.client_event(0, ClientEvent::Rationed);
+        servers.wait(SECOND / 100);
+        assert_eq!((servers.asked.len(), servers.received("in.*")), (CLIENTS, vec![]), "{subject}");
+        let last = format!("in.{}", CLIENTS - 1);
+        servers.client_event(0, ClientEvent::Credit(last.clone().into()));
+        servers.wait(SECOND / 100);
+        assert!(
+            !servers.received(&last).is_empty() && servers.received("in.*").is_empty(),
+            "{subject}"
+        );
+
+        let mut answered = 1;
         while answered < CLIENTS {
             servers.client_event(0, ClientEvent::Room(ByteCount::new(1)));
             servers.wait(SECOND / 100);
             let count = servers.received("in.*").iter().filter(|it| !it.payload.is_empty()).count();
-            assert!((1..=8).contains(&count), "{subject}: {count} after {answered}");
+            // Consumers read as much as the ledger allows, and gets no more than the room.
+            let max = if subject.starts_with("CONSUMER") { CLIENTS } else { 8 };
+            assert!((1..=max).contains(&count), "{subject}: {count} after {answered}");
             answered += count;
         }
     }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use jetwake::cluster::servers::{Resources, Server};
-use jetwake::command::{Answer, Command, PageOperation, Report, Role, StoreChange};
+use jetwake::command::{Answer, ClientCommand, Command, PageOperation, Report, Role, StoreChange};
 use jetwake::config::{GroupKind, MetaConfig};
 use jetwake::event::{ConsumerAction, Damage, Event, Failure, LostMessages, Request};
 use jetwake::ids::{ByteCount, GroupId, GroupName, RequestId};
@@ -90,6 +90,10 @@ pub(crate) struct Rig {
     pub(crate) journal: Option<Vec<(usize, GroupName, Command)>>,
     /// The number of reports that a reader has gone back.
     pub(crate) went_back: usize,
+    /// The reports that a duplicate window is short.
+    pub(crate) short_windows: Vec<String>,
+    /// The inboxes for which the nodes have asked for credit.
+    pub(crate) asked: Vec<Bytes>,
     /// The responses to resets of consumers that have reached each server.
     pub(crate) reset_responses: Vec<(usize, Event)>,
     /// A server whose messages of the meta group are delayed, and those messages.
@@ -196,6 +200,7 @@ impl Hooks for Rig {
     fn perform(servers: &mut Servers, at: usize, command: Command) {
         match command {
             Command::Report { group, report } => servers.note(at, group, &report),
+            Command::Client(ClientCommand::AskForCredit(inbox, _)) => servers.asked.push(inbox),
             Command::Client(command) => servers.perform_client_command(at, command),
             other => panic!("unexpected {other:?}"),
         }
@@ -256,6 +261,7 @@ impl Rig {
             }
             (Some(META), Report::SnapshotRefused(_)) => self.refused_snapshots += 1,
             (_, Report::WentBack { .. }) => self.went_back += 1,
+            (_, Report::ShortWindow(why)) => self.short_windows.push(why.clone()),
             (_, Report::Differs { .. }) => panic!("{group:?}: {report:?}"),
             // A removed member may respond once more.
             (_, Report::StoodAside(_) | Report::Refused { .. })

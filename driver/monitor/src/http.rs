@@ -68,11 +68,14 @@ impl Response {
     async fn send(self, stream: &mut dyn Connection, with_body: bool) -> std::io::Result<()> {
         let Self { status, content_type, body, headers } = self;
         let (length, body) = (body.len(), if with_body { &body[..] } else { "" });
+        // A small body leaves in one packet with the head, and a large one is not copied.
+        let (start, rest) = body.split_at(body.floor_char_boundary(MAX_HEAD_BYTES));
         let text = format!(
             "HTTP/1.1 {status}\r\ncontent-type: {content_type}\r\n{headers}connection: close\r\n\
-             x-content-type-options: nosniff\r\ncontent-length: {length}\r\n\r\n{body}"
+             x-content-type-options: nosniff\r\ncontent-length: {length}\r\n\r\n{start}"
         );
         stream.write_all(text.as_bytes()).await?;
+        stream.write_all(rest.as_bytes()).await?;
         stream.shutdown().await
     }
 }
@@ -161,6 +164,7 @@ impl Server {
                 Ok(httparse::Status::Complete(_)) => {
                     let (method, target) = (request.method?, request.path?);
                     let response = self.respond(method, target).await;
+                    let _held = self.inspector.reserve(response.body.capacity());
                     return response.send(stream, method != "HEAD").await.ok();
                 }
                 Ok(httparse::Status::Partial) if length < MAX_HEAD_BYTES => {}
@@ -184,16 +188,18 @@ impl Server {
         let has_option =
             options.as_object().is_some_and(|all| all.keys().any(|key| key.starts_with("js-")));
         let answered = match path {
-            "/healthz" if !has_option && self.inspector.about().pages.is_none() => {
-                self.inspector.check_health().await.map(|()| Response::text(OK, "ok\n"))
-            }
+            "/healthz" if !has_option && self.inspector.about().pages.is_none() => self
+                .inspector
+                .check_health()
+                .await
+                .map(|warnings| Response::text(OK, format!("ok\n{warnings}"))),
             "/" => Ok(Response::ok(HTML, PAGE.into())),
             "/statusz" => {
                 let page = self.surveyor.statusz(&self.inspector, &options).await;
                 page.map(|page| Response::ok(JSON, page.to_string()))
             }
             "/metrics" => self.metrics().await,
-            _ => Ok(match self.inspector.page(path.trim_matches('/'), &options).await {
+            _ => Ok(match self.inspector.page_text(path.trim_matches('/'), &options).await {
                 Some(page) => {
                     let status = match page.as_ref().map_err(|it| it["status_code"].as_u64()) {
                         Ok(_) => OK,
@@ -201,7 +207,7 @@ impl Server {
                         Err(Some(404)) => NOT_FOUND,
                         Err(_) => UNAVAILABLE,
                     };
-                    let body = page.unwrap_or_else(|failure| failure).to_string();
+                    let body = page.unwrap_or_else(|failure| failure.to_string());
                     let headers =
                         if self.inspector.about().allows_any_origin { ANY_ORIGIN } else { "" };
                     Response { status, content_type: JSON, body, headers }

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use jetwake::GroupId;
+use jetwake::ledger::{Part, Stage};
 use jetwake::node::health::Checkup;
 use jetwake_net::Compiled;
 use jetwake_net::text::printable;
@@ -15,7 +16,8 @@ use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::jetstream::{JetStreamSample, is_set, text};
+use super::answers::{Answers, Reservation};
+use super::jetstream::{JetStreamSample, is_set, shows_accounts, text};
 use super::pace::Pace;
 use super::raftz::raftz;
 use super::system::{add_process, now};
@@ -95,6 +97,7 @@ pub struct Inspector {
     /// The way to the current node.
     pub(crate) probes: watch::Sender<mpsc::Sender<Probe>>,
     pace: Arc<Pace>,
+    pub(crate) answers: Arc<Answers>,
     about: watch::Sender<Arc<About>>,
     /// See [`tolerate_shortages`](Self::tolerate_shortages).
     tolerates_shortages: Arc<AtomicBool>,
@@ -111,6 +114,7 @@ impl Inspector {
         Self {
             probes: watch::Sender::new(probes),
             pace,
+            answers: Arc::default(),
             about,
             started: now(),
             responses: Arc::default(),
@@ -156,6 +160,30 @@ impl Inspector {
         self.compiled_page(name, options).await
     }
 
+    /// Like [`page`](Self::page), as JSON text. For a large page that takes far less memory.
+    pub async fn page_text(&self, name: &str, options: &Value) -> Option<Result<String, Value>> {
+        if name == "jsz" && !self.about().disabled {
+            return Some(self.jsz(options).await.map_err(|why| failure(503, &why)));
+        }
+        Some(self.page(name, options).await?.map(|page| page.to_string()))
+    }
+
+    async fn jsz(&self, options: &Value) -> Result<String, String> {
+        let infos = match shows_accounts(options) {
+            false => Infos::Totals,
+            true if is_set(options, &["consumers", "consumer"]) => Infos::All,
+            true => Infos::Streams,
+        };
+        let (about, options) = (self.about(), options.clone());
+        self.describe(infos, move |sample| Box::<str>::from(sample.jsz(&about, &options)).into())
+            .await
+    }
+
+    /// Counts this many bytes in the node's ledger, until the result is dropped.
+    pub(crate) fn reserve(&self, bytes: usize) -> Reservation {
+        self.answers.reserve(bytes, &self.probes)
+    }
+
     fn compiled_page<'a>(
         &'a self,
         name: &'a str,
@@ -181,11 +209,10 @@ impl Inspector {
                 false => json!({ "status": "ok", "warnings": warnings }),
             }),
             "jsz" if about.disabled => Ok(json!({ "server_id": about.id, "disabled": true })),
-            "jsz" => {
-                let consumers = is_set(options, &["consumers", "consumer"]);
-                let infos = if consumers { Infos::All } else { Infos::Streams };
-                self.describe(infos, move |sample| sample.jsz(&about, &owned)).await
-            }
+            "jsz" => self
+                .jsz(options)
+                .await
+                .and_then(|text| serde_json::from_str(&text).map_err(|why| why.to_string())),
             "raftz" if about.disabled => Ok(json!({})),
             "raftz" => {
                 let system = about.system_account.clone().unwrap_or_else(|| "$SYS".into());
@@ -221,7 +248,7 @@ impl Inspector {
         add_process(&mut page, self.started.elapsed().unwrap_or_default());
         // The rest of the page matters most when the node is stalled.
         if !about.disabled
-            && let totals = self.describe(Infos::Streams, move |it| it.varz(&about))
+            && let totals = self.describe(Infos::Totals, move |it| it.varz(&about))
             && let Ok(Ok(jetstream)) = timeout(2 * PROBE_TIMEOUT, totals).await
         {
             page["jetstream"] = jetstream;
@@ -229,18 +256,33 @@ impl Inspector {
         page
     }
 
-    async fn describe<T: Send + 'static>(
+    pub(crate) async fn describe<T: Send + 'static>(
         &self,
         infos: Infos,
         describe: impl FnOnce(&JetStreamSample) -> T + Send + 'static,
     ) -> Result<T, String> {
+        let turn = if infos > Infos::Meta { Some(self.answers.take_turn().await) } else { None };
         let sample = self.replicas(infos).await?;
-        off_thread(move || describe(&sample)).await
+        // The text exists twice while it is put together.
+        let reservation = self.reserve(3 * sample.bytes());
+        off_thread(move || {
+            let _held = (turn, reservation);
+            describe(&sample)
+        })
+        .await
     }
 
     /// Samples all replicas. The event loop takes a turn between two steps.
-    pub(crate) async fn replicas(&self, infos: Infos) -> Result<JetStreamSample, String> {
+    async fn replicas(&self, infos: Infos) -> Result<JetStreamSample, String> {
         let first = self.probe(Purpose::Replicas { from: GroupId(0), infos }).await?;
+        if infos > Infos::Meta
+            && self.answers.bytes() > first.memory.ledger.limit(Part::Monitoring, Stage::Slow)
+        {
+            return Err(
+                "the memory budget (max_memory) has no room: earlier answers have not been read"
+                    .into(),
+            );
+        }
         let mut sample = JetStreamSample::default().with_step(first);
         while let Some(from) = sample.next {
             sample = sample.with_step(self.ask(Purpose::Replicas { from, infos }).await?);
@@ -264,13 +306,20 @@ impl Inspector {
             return health.meta_problem().map_or(Ok(Vec::new()), |why| Err(printable(&why).into()));
         }
         let tolerates = self.tolerates_shortages.load(Ordering::Relaxed);
-        let warnings = if tolerates { health.take_shortages() } else { Vec::new() };
+        let mut warnings = if tolerates { health.take_shortages() } else { Vec::new() };
+        warnings.extend(health.warnings.iter().map(|warning| printable(warning).into()));
         verdict(&health).map(|()| warnings)
     }
 
-    /// Fails with one line for each problem of the node.
-    pub(crate) async fn check_health(&self) -> Result<(), String> {
-        verdict(&self.sample(Purpose::Health).await?.health)
+    /// Fails with one line for each problem of the node, or else returns one for each warning.
+    pub(crate) async fn check_health(&self) -> Result<String, String> {
+        let health = self.sample(Purpose::Health).await?.health;
+        verdict(&health)?;
+        Ok(health
+            .warnings
+            .iter()
+            .map(|warning| format!("warning: {}\n", printable(warning)))
+            .collect())
     }
 
     /// Samples the node, and gives its groups a moment to apply their committed records.

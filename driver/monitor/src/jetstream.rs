@@ -6,15 +6,17 @@ use bytes::Bytes;
 use jetwake::Time;
 use jetwake::command::Role;
 use jetwake::ids::{ByteCount, GroupId, PeerId};
-use jetwake::node::names::{Kind, Names};
+use jetwake::node::names::{Kind, Named, Names};
 use jetwake::node::{Node, health};
-use jetwake::status::{Health, Status};
+use jetwake::status::{Health, ReplicaTotals, Status};
 use jetwake::wire::{API_LEVEL, GoTime};
+use serde::Serialize;
+use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
 use super::inspector::failure;
 use super::probe::STEP;
-use super::{About, Sample};
+use super::{About, Infos, Sample};
 
 /// The name of the global account.
 const GLOBAL: &str = "$G";
@@ -29,6 +31,7 @@ pub(crate) struct JetStreamSample {
     accounts: Vec<String>,
     /// The bytes of each account on all servers, in memory and in files.
     account_bytes: BTreeMap<String, [u64; 2]>,
+    totals: ReplicaTotals,
     domain: String,
     max_memory: u64,
     max_storage: u64,
@@ -96,8 +99,38 @@ pub(crate) fn text<'a>(options: &'a Value, names: &[&str]) -> Option<&'a str> {
     names.iter().find_map(|name| options[name].as_str().filter(|it| !it.is_empty()))
 }
 
-fn sum<'a>(streams: impl IntoIterator<Item = &'a Value>, pointer: &str) -> u64 {
-    streams.into_iter().filter_map(|info| info.pointer(pointer)?.as_u64()).sum()
+/// Whether `/jsz` with these options describes accounts.
+pub(crate) fn shows_accounts(options: &Value) -> bool {
+    text(options, &["account", "acc"]).is_some()
+        || is_set(options, &["accounts", "streams", "consumers", "consumer"])
+}
+
+/// Encodes an object with a list of items that are encoded already. A tree of all of them would take
+/// twenty times the memory of their text.
+fn with_list(object: &Value, name: &str, items: Option<&[Box<RawValue>]>) -> Box<RawValue> {
+    #[derive(Serialize)]
+    struct Joined<'a> {
+        #[serde(flatten)]
+        object: &'a Value,
+        #[serde(flatten)]
+        list: BTreeMap<&'a str, &'a [Box<RawValue>]>,
+    }
+    let list = items.map(|items| (name, items)).into_iter().collect();
+    to_raw_value(&Joined { object, list }).unwrap_or_default()
+}
+
+/// The sizes of these streams.
+fn totals_of(streams: &[&Replica]) -> ReplicaTotals {
+    let mut totals = ReplicaTotals::default();
+    for info in streams.iter().map(|stream| stream.info()) {
+        let (bytes, reserved) = match info["config"]["storage"] == "memory" {
+            true => (&mut totals.memory_bytes, &mut totals.reserved_memory),
+            false => (&mut totals.file_bytes, &mut totals.reserved_files),
+        };
+        *bytes += info["state"]["bytes"].as_u64().unwrap_or(0);
+        *reserved = reserved.wrapping_add(info["config"]["max_bytes"].as_u64().unwrap_or(0));
+    }
+    totals
 }
 
 impl JetStreamSample {
@@ -106,10 +139,12 @@ impl JetStreamSample {
         node: &Node,
         names: &Names,
         now: Time,
-        from: GroupId,
+        (from, infos): (GroupId, Infos),
         accounts: Vec<String>,
     ) -> Self {
-        let mut rest = names.groups().skip_while(|(id, _)| *id < from);
+        // The meta group is configured, and those groups come first.
+        let is_needed = |(_, named): &(_, &Named)| infos > Infos::Totals || !named.assigned;
+        let mut rest = names.groups().skip_while(|(id, _)| *id < from).take_while(is_needed);
         let replicas = rest.by_ref().take(STEP).filter_map(|(id, named)| {
             let (status, created) = (node.status(id)?, health::created(node, id));
             let (leads, health) = (status.role == Some(Role::Leader), node.health(id, now)?);
@@ -127,6 +162,7 @@ impl JetStreamSample {
             replicas: replicas.collect(),
             next: rest.next().map(|(id, _)| id),
             accounts,
+            totals: ReplicaTotals::of(node),
             domain: node.config().domain.clone(),
             max_memory: server.map_or(0, |server| signed(server.memory)),
             max_storage: server.map_or(0, |server| signed(server.disk)),
@@ -173,16 +209,21 @@ impl JetStreamSample {
         self.replicas.iter().filter(move |replica| replica.kind == kind)
     }
 
-    fn stats<'a>(&self, streams: impl IntoIterator<Item = &'a Value>) -> Value {
-        let (memory, files): (Vec<_>, Vec<_>) =
-            streams.into_iter().partition(|info| info["config"]["storage"] == "memory");
+    /// The memory of the sample.
+    pub(crate) fn bytes(&self) -> usize {
+        let texts = |replica: &Replica| replica.info.len() + replica.name.len();
+        self.replicas.capacity() * size_of::<Replica>()
+            + self.replicas.iter().map(texts).sum::<usize>()
+    }
+
+    fn stats(&self, sizes: &ReplicaTotals) -> Value {
         json!({
-            "memory": sum(memory.clone(), "/state/bytes"),
-            "storage": sum(files.clone(), "/state/bytes"),
-            "reserved_memory": sum(memory, "/config/max_bytes"),
-            "reserved_storage": sum(files, "/config/max_bytes"),
+            "memory": sizes.memory_bytes,
+            "storage": sizes.file_bytes,
+            "reserved_memory": sizes.reserved_memory,
+            "reserved_storage": sizes.reserved_files,
             "accounts": self.accounts.len() + 1,
-            "ha_assets": self.replicas.iter().filter(|replica| replica.status.members.len() > 1).count(),
+            "ha_assets": self.totals.replicated,
             "api": { "level": API_LEVEL, "total": self.api_requests, "errors": self.api_errors },
         })
     }
@@ -211,36 +252,44 @@ impl JetStreamSample {
     }
 
     pub(crate) fn varz(&self, about: &About) -> Value {
-        let streams: Vec<_> = self.of(Kind::Stream).map(Replica::info).collect();
-        json!({ "config": self.config(about), "stats": self.stats(&streams), "meta": self.meta(about), "limits": about.limits })
+        json!({ "config": self.config(about), "stats": self.stats(&self.totals), "meta": self.meta(about), "limits": about.limits })
     }
 
-    pub(crate) fn jsz(&self, about: &About, options: &Value) -> Value {
-        let streams: Vec<_> = self.of(Kind::Stream).map(Replica::info).collect();
-        let led = |kind| self.of(kind).filter(|replica| replica.leads).count();
+    pub(crate) fn jsz(&self, about: &About, options: &Value) -> Box<RawValue> {
+        let totals = &self.totals;
         let mut page = json!({
             "server_id": about.id, "now": humantime::format_rfc3339_nanos(super::system::now()).to_string(),
             "config": self.config(about), "limits": about.limits, "total": self.accounts.len() + 1, "meta_cluster": self.meta(about),
-            "streams": streams.len(), "streams_leader": led(Kind::Stream),
-            "consumers": self.of(Kind::Consumer).count(), "consumers_leader": led(Kind::Consumer),
-            "messages": sum(&streams, "/state/messages"), "bytes": sum(&streams, "/state/bytes"),
+            "streams": totals.streams, "streams_leader": totals.streams_led,
+            "consumers": totals.consumers, "consumers_leader": totals.consumers_led,
+            "messages": totals.messages, "bytes": totals.memory_bytes + totals.file_bytes,
         });
-        for (key, value) in self.stats(&streams).as_object().into_iter().flatten() {
+        for (key, value) in self.stats(totals).as_object().into_iter().flatten() {
             page[key] = value.clone();
         }
+        let accounts =
+            shows_accounts(options).then(|| self.describe_accounts(about, options)).flatten();
+        with_list(&page, "account_details", accounts.as_deref())
+    }
+
+    /// The accounts that the options select; `None` if they name an unknown one.
+    fn describe_accounts(&self, about: &About, options: &Value) -> Option<Vec<Box<RawValue>>> {
         let with_streams = is_set(options, &["streams", "consumers", "consumer"]);
         let named = text(options, &["account", "acc"]);
-        if named.is_none() && !with_streams && !is_set(options, &["accounts"]) {
-            return page;
-        }
         let known = self.accounts.iter().map(String::as_str).chain([GLOBAL]);
         let mut accounts: BTreeMap<_, _> = known.map(|name| (name, Vec::new())).collect();
-        for (stream, info) in self.of(Kind::Stream).zip(streams) {
-            accounts.entry(stream.split_name().0).or_default().push((stream, info));
+        for stream in self.of(Kind::Stream) {
+            accounts.entry(stream.split_name().0).or_default().push(stream);
         }
         accounts.retain(|name, _| named.is_none_or(|named| named == *name));
-        let describe = |(name, streams): (&str, Vec<(&Replica, Value)>)| {
-            let mut account = self.stats(streams.iter().map(|(_, info)| info));
+        let mut consumers = BTreeMap::<&str, Vec<&Replica>>::new();
+        for consumer in self.of(Kind::Consumer) {
+            let stream = consumer.name.split('.').next().unwrap_or_default();
+            consumers.entry(stream).or_default().push(consumer);
+        }
+        let only_led = is_set(options, &["stream-leader-only", "stream_leader_only"]);
+        let describe = |(name, streams): (&str, Vec<&Replica>)| {
+            let mut account = self.stats(&totals_of(&streams));
             (account["name"], account["id"]) = (name.into(), name.into());
             if let Some(&bytes) = self.account_bytes.get(name) {
                 [account["memory"], account["storage"]] = bytes.map(Value::from);
@@ -254,48 +303,52 @@ impl JetStreamSample {
                     account[key] = limit.into();
                 }
             }
-            if with_streams {
-                account["stream_detail"] = self.details(streams, options);
-            }
-            account
-        };
-        if !accounts.is_empty() {
-            let number = |key| {
-                let number = options[key].as_u64().or_else(|| text(options, &[key])?.parse().ok());
-                number.filter(|it| *it > 0 && named.is_none()).map(|it| it as usize)
+            let shown = streams.iter().filter(|stream| stream.leads || !only_led);
+            let detail = |stream: &&Replica| {
+                describe_stream(
+                    stream,
+                    consumers.get(&*stream.name).map_or(&[], Vec::as_slice),
+                    options,
+                )
             };
-            let shown = accounts.into_iter().skip(number("offset").unwrap_or(0));
-            page["account_details"] =
-                shown.take(number("limit").unwrap_or(usize::MAX)).map(describe).collect();
-        }
-        page
-    }
-
-    fn details(&self, streams: Vec<(&Replica, Value)>, options: &Value) -> Value {
-        let mut consumers = BTreeMap::<&str, Vec<&Replica>>::new();
-        for consumer in self.of(Kind::Consumer) {
-            let stream = consumer.name.split('.').next().unwrap_or_default();
-            consumers.entry(stream).or_default().push(consumer);
-        }
-        let only_led = is_set(options, &["stream-leader-only", "stream_leader_only"]);
-        let shown = streams.into_iter().filter(|(stream, _)| stream.leads || !only_led);
-        let describe = |(stream, mut info): (&Replica, Value)| {
-            let own = consumers.remove(&*stream.name).unwrap_or_default();
-            info["name"] = stream.split_name().1.into();
-            info["state"]["consumer_count"] = own.len().into();
-            let mut own: Vec<_> =
-                own.iter().filter(|it| !it.info.is_empty()).map(|it| it.info()).collect();
-            if !is_set(options, &["config"]) {
-                own.iter_mut().chain([&mut info]).for_each(|info| info["config"] = Value::Null);
-            }
-            if is_set(options, &["raft"]) {
-                let group = |it: &Value| json!({ "name": it["name"], "raft_group": it["cluster"]["raft_group"] });
-                info["stream_raft_group"] = info["cluster"]["raft_group"].clone();
-                info["consumer_raft_groups"] = own.iter().map(group).collect();
-            }
-            info["consumer_detail"] = own.into();
-            info
+            let details = with_streams.then(|| shown.map(detail).collect::<Vec<_>>());
+            with_list(&account, "stream_detail", details.as_deref())
         };
-        shown.map(describe).collect()
+        let number = |key| {
+            let number = options[key].as_u64().or_else(|| text(options, &[key])?.parse().ok());
+            number.filter(|it| *it > 0 && named.is_none()).map(|it| it as usize)
+        };
+        (!accounts.is_empty()).then(|| {
+            let shown = accounts.into_iter().skip(number("offset").unwrap_or(0));
+            shown.take(number("limit").unwrap_or(usize::MAX)).map(describe).collect()
+        })
     }
+}
+
+fn describe_stream(stream: &Replica, consumers: &[&Replica], options: &Value) -> Box<RawValue> {
+    let info_of = |replica: &Replica| {
+        let mut info = replica.info();
+        if !is_set(options, &["config"]) {
+            info["config"] = Value::Null;
+        }
+        info
+    };
+    let (mut info, with_raft) = (info_of(stream), is_set(options, &["raft"]));
+    info["name"] = stream.split_name().1.into();
+    info["state"]["consumer_count"] = consumers.len().into();
+    let (mut details, mut groups) = (Vec::new(), Vec::new());
+    for consumer in consumers.iter().filter(|consumer| !consumer.info.is_empty()) {
+        let info = info_of(consumer);
+        groups.extend(
+            with_raft.then(
+                || json!({ "name": info["name"], "raft_group": info["cluster"]["raft_group"] }),
+            ),
+        );
+        details.push(to_raw_value(&info).unwrap_or_default());
+    }
+    if with_raft {
+        info["stream_raft_group"] = info["cluster"]["raft_group"].clone();
+        info["consumer_raft_groups"] = groups.into();
+    }
+    with_list(&info, "consumer_detail", Some(&details))
 }

@@ -5,6 +5,7 @@
 //! with a `Sample` between two iterations. Encoding and the directory walk happen outside the
 //! loop.
 
+mod answers;
 mod commits;
 mod http;
 mod inspector;
@@ -100,6 +101,11 @@ impl Monitor {
     /// The address of the HTTP server, if there is one.
     pub const fn address(&self) -> Option<SocketAddr> {
         self.address
+    }
+
+    /// The bytes of the answers that are being built or sent.
+    pub fn answer_bytes(&self) -> u64 {
+        self.inspector.answers.bytes()
     }
 
     /// A handle that asks the node what the HTTP server asks it.

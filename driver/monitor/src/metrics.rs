@@ -3,6 +3,7 @@
 use std::fmt::{Display, Write};
 
 use jetwake::command::Role;
+use jetwake::ledger::Part;
 use jetwake::node::health::GroupHealth;
 use jetwake::node::names::Kind;
 use jetwake::raft::{Catchup, Gap};
@@ -185,8 +186,18 @@ impl Scrape {
     }
 
     fn memory(&self, out: &mut Families) {
-        let MemoryUse { budget, streams, logs, buffers, caches, catchups, is_short, .. } =
-            self.sample.memory;
+        let MemoryUse {
+            budget,
+            streams,
+            logs,
+            buffers,
+            caches,
+            catchups,
+            is_short,
+            ledger,
+            short_windows,
+            ..
+        } = self.sample.memory;
         let clients = self.listener.as_ref().and_then(|varz| varz["client_memory"].as_u64());
         let parts = [
             ("streams", streams),
@@ -208,6 +219,16 @@ impl Scrape {
             "memory_budget_bytes",
             "The memory budget, or 0 without one.",
             [([], budget.unwrap_or_default().get())],
+        );
+        out.gauge(
+            "memory_ledger_bytes",
+            "Bytes that the memory ledger counts for a part.",
+            Part::ALL.iter().map(|part| ([("part", part.name())], ledger.held()[*part])),
+        );
+        out.gauge(
+            "short_duplicate_windows",
+            "Streams that keep message ids for less than their duplicate window.",
+            [([], short_windows)],
         );
         out.gauge("memory_short", "1 while the budget slows publishers.", [([], is_short.into())]);
     }

@@ -54,6 +54,8 @@ pub enum Purpose {
 /// A choice of groups. Each includes the one before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Infos {
+    /// The meta group, and no other replica is described at all.
+    Totals,
     /// The meta group.
     Meta,
     /// All but the consumers.
@@ -105,14 +107,16 @@ impl Sample {
         }
         if let Purpose::Replicas { from, infos } = purpose {
             let jetstream =
-                JetStreamSample::step(node, names, now, from, transport.account_names());
+                JetStreamSample::step(node, names, now, (from, infos), transport.account_names());
             let shown = jetstream.replicas.iter().filter(|it| match it.kind {
                 Kind::Meta => true,
                 Kind::Consumer => infos == Infos::All,
                 _ => infos >= Infos::Streams,
             });
             let infos = shown.map(|it| (it.id, Default::default())).collect();
-            return Self { infos, jetstream, ..Self::default() };
+            let memory =
+                if from == GroupId(0) { MemoryUse::of(node) } else { MemoryUse::default() };
+            return Self { infos, jetstream, memory, ..Self::default() };
         }
         let began = Instant::now();
         let mut sample = Self {

@@ -131,9 +131,9 @@ impl Inspector {
         }
         let complete = async {
             let mut report = report.clone();
-            report.problems.extend(self.probe(Purpose::Health).await?.health.problems);
-            let sample = self.replicas(Infos::All).await?;
-            off_thread(move || report.with_replicas(&sample)).await
+            let health = self.probe(Purpose::Health).await?.health;
+            report.problems.extend(health.problems.into_iter().chain(health.warnings));
+            self.describe(Infos::All, move |sample| report.with_replicas(sample)).await
         };
         complete.await.unwrap_or_else(|why| {
             report.problems.push(why.trim_end().into());

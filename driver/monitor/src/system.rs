@@ -80,6 +80,24 @@ impl Inspector {
         })
     }
 
+    /// Like [`answer`](Self::answer) for a request for `JSZ`, whose page is never a tree in memory.
+    /// `None` if the request is for another page, needs an error, or selects servers by their role.
+    pub async fn answer_jsz(
+        &self,
+        subject: &str,
+        payload: &[u8],
+        server: impl FnOnce() -> Value,
+    ) -> Option<String> {
+        let target = subject.strip_prefix("$SYS.REQ.SERVER.")?.strip_suffix(".JSZ")?;
+        let options =
+            self.options(payload)?.ok().filter(|options| options["leader_only"] != true)?;
+        if target != "PING" && target != self.about().id {
+            return None;
+        }
+        let page = self.page_text("jsz", &options).await?.ok()?;
+        Some(format!(r#"{{"data":{page},"server":{}}}"#, server()))
+    }
+
     /// The response to `$SYS.REQ.SERVER.<PING or ID>[.<PAGE>]`, unless it is for other servers.
     pub async fn answer(&self, subject: &str, payload: &[u8]) -> Option<Value> {
         let (about, mut tokens) = (self.about(), subject.splitn(5, '.').skip(3));

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jetwake::Time;
+use jetwake::ledger::Part;
 use jetwake::subject::is_valid_filter;
 use jetwake::wire::API_LEVEL;
 use serde_json::json;
@@ -24,6 +25,13 @@ use crate::{Identity, Limits, NATS_VERSION, Router};
 /// The queue group of JetStream's own subscriptions, which clients may not join.
 const SYSTEM_QUEUE: &[u8] = b"_sys_";
 const TOO_MANY_CLIENTS: Violation = "maximum connections exceeded";
+/// The libraries know these errors by their beginning.
+const NO_ROOM_FOR_CLIENT: Violation =
+    "maximum connections exceeded: the memory budget (max_memory) has no room";
+const NO_ROOM_FOR_SUBSCRIPTION: &str =
+    "maximum subscriptions exceeded: the memory budget (max_memory) has no room";
+/// The subscriptions that a client may have however full the memory is, so that it can still remove data.
+const MIN_SUBSCRIPTIONS: usize = 4;
 /// Maximum denials that wait for the driver.
 const MAX_DENIALS: usize = 16;
 /// The memory of a subscription in the router and the node, and that of each token of its subject.
@@ -184,7 +192,10 @@ impl Router {
         self.write_info(id);
         if self.counters.clients > self.limits.max_connections {
             self.fail(id, TOO_MANY_CLIENTS);
+        } else if self.memory.ledger.is_over(Part::Connections) {
+            self.fail(id, NO_ROOM_FOR_CLIENT);
         }
+        self.memory.count_connections(self.counters.clients);
         self.sweep();
         id
     }
@@ -265,6 +276,7 @@ impl Router {
         let is_news = (&identity.advertise, &identity.websocket, limits.max_payload)
             != (&self.identity.advertise, &self.identity.websocket, self.limits.max_payload);
         (self.identity, self.limits) = (identity, limits);
+        self.memory.set_budget(&self.limits);
         if is_news {
             self.advertise();
         }
@@ -430,6 +442,8 @@ impl Router {
         self.remove_orphans(2);
         let Some(client) = self.connections[id.0].client() else { return };
         let most = client.limits(&self.limits).max_subscriptions;
+        let lacks_memory =
+            self.memory.ledger.is_over(Part::Subscriptions) && !self.table.is_sparse();
         let client = self.client_mut(id);
         let Some(policy) = &client.policy else { return };
         if !is_valid_filter(subject) {
@@ -443,6 +457,9 @@ impl Router {
         }
         if client.subscriptions.len() >= most {
             return self.write_error(id, "maximum subscriptions exceeded");
+        }
+        if lacks_memory && client.subscriptions.len() >= MIN_SUBSCRIPTIONS {
+            return self.write_error(id, NO_ROOM_FOR_SUBSCRIPTION);
         }
         let key = Key::new(client.space, subject, queue);
         client.held += memory(&key, sid);
@@ -486,6 +503,8 @@ impl Router {
             self.orphans.push(Orphan::Subscription(subscription));
         }
         self.counters.clients -= 1;
+        self.memory.count_connections(self.counters.clients);
+        self.memory.credits.forget_client(id);
         let Client { space, has_joined, .. } = *self.client_mut(id);
         self.accounts.usage_mut(space).clients -= usize::from(has_joined);
     }

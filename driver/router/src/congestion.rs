@@ -5,45 +5,35 @@
 //!   route keeps carrying the other accounts.
 //! * JetStream pauses for the subscriptions whose subscribers are all congested, on any node, and for
 //!   those behind a route that its deliveries have filled.
+//!
+//! Nobody else waits for a silent node. Its route is closed if it outgrows its limit or the memory.
 
 use std::mem::{replace, take};
 
 use jetwake::event::ClientEvent;
+use jetwake::ledger::Part;
 use jetwake::sorted::{SortedMap, SortedSet};
 use slab::Slab;
 
+use crate::Router;
 use crate::accounts::Space;
 use crate::connection::{Connection, ConnectionId, Peer};
 use crate::gets::Sender;
 use crate::route::MAX_ROUTE_PENDING;
 use crate::table::Key;
-use crate::{Limits, Router};
-
-/// A size in bytes that a memory budget lowers to one part in `divisor`.
-#[derive(Clone, Copy)]
-pub(crate) struct Mark {
-    usual: usize,
-    divisor: usize,
-}
-
-impl Mark {
-    pub(crate) fn under(self, limits: &Limits) -> usize {
-        limits.part(self.divisor, self.usual)
-    }
-}
 
 /// The unwritten bytes from which a client is congested, until half of them are written.
 pub(crate) const CLIENT_MARK: usize = 8 << 20;
 /// The same for a route, and for an account's queue for the node.
-pub(crate) const HIGH_MARK: Mark = Mark { usual: 8 << 20, divisor: 128 };
+pub(crate) const HIGH_MARK: usize = 8 << 20;
 /// The size of that queue at which a route that adds to it stalls, because its node has not slowed down.
-pub(crate) const ROUTE_MARK: Mark = Mark { usual: 96 << 20, divisor: 16 };
+pub(crate) const ROUTE_MARK: usize = 96 << 20;
 /// The bytes that one client may add to a congested route, and the clients of one account.
 const CLIENT_EXCESS: usize = 1 << 20;
-const ACCOUNT_EXCESS: Mark = Mark { usual: 32 << 20, divisor: 32 };
+const ACCOUNT_EXCESS: usize = 32 << 20;
 /// The bytes of one account's deliveries on a congested route at which a subscription there blocks
 /// them, even if they also have a subscriber that keeps up.
-const DELIVERY_EXCESS: Mark = Mark { usual: 32 << 20, divisor: 32 };
+const DELIVERY_EXCESS: usize = 32 << 20;
 /// The bytes at which JetStream gets no further input from that account. Only output that cannot
 /// pause, such as republished messages, comes this far.
 const OUTPUT_EXCESS: usize = MAX_ROUTE_PENDING / 2;
@@ -112,6 +102,9 @@ impl Router {
         let connection = &mut self.connections[id.0];
         let (pending, pressure) = (connection.pending(), &mut self.congestion.pressure);
         let Peer::Route(route) = &mut connection.peer else { return };
+        if route.is_suspect() {
+            return;
+        }
         let Excess { clients, accounts, deliveries } = &mut route.excess;
         let account =
             if pressure.client.is_some() { accounts } else { deliveries }.entry(space).or_default();
@@ -121,7 +114,7 @@ impl Router {
             let own = clients.entry(client).or_default();
             *own += bytes;
             if *own >= CLIENT_EXCESS
-                || *account >= ACCOUNT_EXCESS.under(&self.limits)
+                || *account >= self.memory.queue_mark(Part::Routes, ACCOUNT_EXCESS)
                 || pending >= MAX_ROUTE_PENDING / 2
             {
                 pressure.wait = Some(Wait::Route(id));
@@ -136,7 +129,9 @@ impl Router {
         let Some(Peer::Route(route)) = self.connections.get(id.0).map(|it| &it.peer) else {
             return false;
         };
-        route.excess.deliveries.get(&space) >= Some(&DELIVERY_EXCESS.under(&self.limits))
+        !route.is_suspect()
+            && route.excess.deliveries.get(&space)
+                >= Some(&self.memory.queue_mark(Part::Routes, DELIVERY_EXCESS))
     }
 
     /// Whether a queue that an input has filled still exists. The same input may have closed a route.
@@ -161,10 +156,14 @@ impl Router {
     /// Ends a connection's congestion.
     pub(crate) fn relieve(&mut self, id: ConnectionId) {
         let connection = &mut self.connections[id.0];
-        if !take(&mut connection.is_congested) {
-            return;
+        if take(&mut connection.is_congested) {
+            self.release_senders(id);
         }
-        if let Peer::Route(route) = &mut connection.peer {
+    }
+
+    /// Lets those go on who wait because they have filled a connection.
+    pub(crate) fn release_senders(&mut self, id: ConnectionId) {
+        if let Peer::Route(route) = &mut self.connections[id.0].peer {
             for space in take(&mut route.excess).deliveries.into_keys() {
                 self.send_to_node(space, |queue| _ = queue.held_by.remove(&id));
             }

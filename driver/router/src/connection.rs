@@ -4,6 +4,7 @@ use jetwake::Time;
 
 use crate::client::Client;
 use crate::congestion::Wait;
+use crate::credits::Reading;
 use crate::intake::Turn;
 use crate::memory::Charge;
 use crate::output::Output;
@@ -73,6 +74,7 @@ pub struct Connection {
     /// The full queue that the last input has added to.
     pub(crate) waits_for: Option<Wait>,
     pub(crate) turn: Option<Turn>,
+    pub(crate) reading: Reading,
 }
 
 impl Connection {
@@ -95,6 +97,7 @@ impl Connection {
             is_ready: false,
             waits_for: None,
             turn: None,
+            reading: Reading::default(),
         }
     }
 

@@ -37,7 +37,7 @@ impl Departure<'_> {
         router.busy_accounts.clear();
         router.identity.accounts.clear();
         router.accounts.forget_numbers();
-        router.memory.rooms.forget_grants();
+        router.memory.unlink(&router.limits);
     }
 
     /// Whether messages wait for the successor of a leader.

@@ -82,8 +82,17 @@ pub(crate) enum Frame<'a> {
     Response(Message<'a>),
     /// Whether the sender's JetStream has too many waiting messages of an account.
     Full(Space, bool),
-    /// Whether the sender's clients have too much of JetStream's output unwritten in an account.
+    /// Whether the sender's clients have too much of JetStream's output unwritten in an account. The sender
+    /// repeats that with each ping.
     OutputFull(Space, bool),
+    /// The sender's JetStream has a large message for a client of the receiver.
+    AskForCredit {
+        space: Space,
+        inbox: &'a [u8],
+        bytes: u64,
+    },
+    /// The response, with the inbox.
+    Credit(Space, &'a [u8]),
     /// Begins a hold for these subjects, which spaces separate.
     Hold {
         space: Space,
@@ -160,6 +169,10 @@ impl<'a> Frame<'a> {
             Self::OutputFull(space, is_full) => write(10, space, is_full.into(), &[]),
             Self::Hold { space, name, subjects } => write(11, space, 0, &[name, subjects]),
             Self::Release(space, name) => write(12, space, 0, &[name]),
+            Self::AskForCredit { space, inbox, bytes } => {
+                write(15, space, 0, &[inbox, &bytes.to_le_bytes()])
+            }
+            Self::Credit(space, inbox) => write(16, space, 0, &[inbox]),
             Self::Barrier(number) => write(13, Space::GLOBAL, 0, &[&number.to_le_bytes()]),
             Self::Passed(number) => write(14, Space::GLOBAL, 0, &[&number.to_le_bytes()]),
             Self::Response(Message { subject, reply, header, payload }) => {
@@ -220,6 +233,12 @@ impl<'a> Frame<'a> {
             12 => Self::Release(space, next()?),
             13 => Self::Barrier(u64::from_le_bytes(next()?.try_into().ok()?)),
             14 => Self::Passed(u64::from_le_bytes(next()?.try_into().ok()?)),
+            15 => Self::AskForCredit {
+                space,
+                inbox: next()?,
+                bytes: u64::from_le_bytes(next()?.try_into().ok()?),
+            },
+            16 => Self::Credit(space, next()?),
             3..=9 => {
                 let message =
                     Message { subject: next()?, reply: next()?, header: next()?, payload: next()? };

@@ -19,6 +19,7 @@ use crate::frame::{Audience, Frame, Routed};
 use crate::protocol::Message;
 use crate::publish::report_no_responders;
 use crate::{Barrier, ConnectionId, Router};
+use jetwake::ledger::Part;
 
 /// The time after which a hold ends by itself. A leader without a successor resumes its service sooner.
 const MAX_HOLD: Duration = Duration::from_secs(4);
@@ -137,7 +138,7 @@ pub(crate) fn keep_for_client(router: &mut Router, routed: &Routed<'_>) -> bool 
     let Some(id) = client.filter(|_| !router.holds.all.is_empty()) else { return false };
     let sender = Some((id, router.connections[id.0].number));
     let is_kept = !router.traces.is_dry_run() && router.holds.keep(routed, sender);
-    if is_kept && router.holds.bytes >= HIGH_MARK.under(&router.limits) {
+    if is_kept && router.holds.bytes >= router.memory.queue_mark(Part::Requests, HIGH_MARK) {
         router.congestion.pressure.wait = Some(Wait::Holds);
     }
     is_kept

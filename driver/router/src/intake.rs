@@ -11,6 +11,7 @@ use std::mem::replace;
 use std::time::Duration;
 
 use jetwake::Time;
+use jetwake::ledger::{Ledger, Part};
 use jetwake::sorted::{SortedMap, SortedSet};
 use slab::Slab;
 
@@ -23,8 +24,6 @@ use crate::connection::{Connection, ConnectionId};
 const LARGE: usize = 64 << 10;
 /// The length beyond which it joins the line of the largest.
 const LARGEST: usize = 256 << 10;
-/// The divisor of the memory budget that gives the bytes of a line's turns. One always fits.
-const TURNS_PART: usize = 16;
 const TURN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -121,11 +120,13 @@ impl Intake {
         &mut self,
         now: Time,
         connections: &mut Slab<Connection>,
-        limits: &Limits,
+        (limits, ledger): (&Limits, &Ledger),
     ) -> Option<ConnectionId> {
         loop {
             let line = self.lines.entry(*self.changed.last()?).or_default();
-            let room = limits.part(TURNS_PART, limits.max_client_memory / 2);
+            // An account has two lines, and what they hold moves on to the requests. One turn always fits.
+            let room = (ledger.first_limit(Part::Input) / 4)
+                .min(limits.max_client_memory as u64 / 2) as usize;
             if let Some(first) = line.waiting.first_entry()
                 && let Some(turn) = &mut connections[first.get().0].turn
                 && (line.running_bytes == 0 || line.running_bytes + turn.bytes <= room)

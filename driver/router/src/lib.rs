@@ -31,6 +31,7 @@ mod barrier;
 mod client;
 mod congestion;
 mod connection;
+mod credits;
 mod departure;
 mod forward;
 mod frame;
@@ -62,6 +63,7 @@ pub use client::Client;
 pub use connection::{Connection, ConnectionId, Traffic};
 pub use departure::Departure;
 pub use listener::Listener;
+pub use memory::Accounting;
 pub use operator::Request;
 pub use protocol::Connect;
 pub use router::{Counters, Router};
@@ -133,8 +135,9 @@ pub struct Limits {
     /// Maximum unwritten bytes of all clients together, without JetStream's and the first 256 KiB of
     /// each client. Past it, the connection with most of them is closed.
     pub max_total_pending: usize,
-    /// The memory of the whole process in bytes, if it is limited. It lowers the marks at which senders
-    /// slow down, and closes no connection.
+    /// The memory of the whole process in bytes, if it is limited. The router shares it with the node
+    /// through a [ledger](jetwake::ledger). Near it, senders slow down, and new subscriptions and clients
+    /// are refused. At it, the connection that holds most is closed.
     pub memory_budget: Option<usize>,
     /// The idle time after which a client gets a `PING`.
     pub ping_interval: Duration,
@@ -144,13 +147,6 @@ pub struct Limits {
     pub route_silence: Duration,
     /// The time within which a client must send its credentials.
     pub auth_timeout: Duration,
-}
-
-impl Limits {
-    /// One part in `divisor` of the memory budget, and at most `max`.
-    pub(crate) fn part(&self, divisor: usize, max: usize) -> usize {
-        self.memory_budget.map_or(max, |budget| max.min(budget / divisor))
-    }
 }
 
 impl Default for Limits {

@@ -1,43 +1,82 @@
-//! The memory that all clients hold together.
+//! The memory that the router holds, and its copy of the server's [ledger](jetwake::ledger).
 //!
-//! Invariant: their output becomes short, which slows its senders, while it still has room to double.
+//! Invariant: the senders slow down while their output still has room to double.
 
-use std::mem::replace;
+use std::mem::{replace, take};
 
-use crate::Limits;
+use jetwake::event::ClientEvent;
+use jetwake::ids::ByteCount;
+use jetwake::ledger::{Holdings, Ledger, Part, Stage};
+
 use crate::accounts::Space;
-use crate::connection::Connection;
+use crate::connection::{Connection, Peer};
+use crate::credits::Credits;
 use crate::output::Payloads;
 use crate::rooms::Rooms;
+use crate::{Limits, Router};
 
-/// The divisor of the memory budget that gives the output from which memory is short.
-const OUTPUT_PART: usize = 16;
 /// The unwritten bytes from which a client counts as slow while memory is short.
 const SHORT_MARK: usize = 256 << 10;
+/// The divisor of a queue's usual mark while its part of the ledger is over its limit.
+const SHORT: usize = 32;
+/// The largest messages that each part may hold before a connection is closed for it.
+const MIN_MESSAGES: u64 = 4;
+/// A client's connection with its task and socket, but without buffers.
+const CONNECTION: u64 = 4096;
 
-/// The bytes that clients hold, without the shared payloads.
+/// The reasons for closing a connection that holds too much.
+const OVER_CLIENT_MEMORY: &str = "Slow Consumer (max_client_memory)";
+const OVER_BUDGET: &str = "Slow Consumer (the memory budget, max_memory, is used up)";
+
+/// The parts for which a connection can be closed, each with a connection's share in it.
+const CLOSABLE: [(Part, Measure); 4] = [
+    (Part::Output, |held| {
+        held.client().map_or(0, |_| held.pending() - held.exempt.min(held.pending()))
+    }),
+    (Part::Deliveries, |held| held.exempt),
+    (Part::Input, |held| held.client().map_or(0, |_| held.input.len())),
+    // The senders to any other route are stalled.
+    (Part::Routes, |held| match &held.peer {
+        Peer::Route(route) if route.is_suspect() => held.pending(),
+        _ => 0,
+    }),
+];
+
+/// A connection's share in an excess.
+pub(crate) type Measure = fn(&Connection) -> usize;
+
+/// The bytes that connections hold, without the shared payloads.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Charge {
     /// The account of a single client.
     space: Option<Space>,
     output: usize,
-    /// Subscriptions, permitted responses and incomplete input.
+    input: usize,
+    /// Subscriptions and permitted responses.
     other: usize,
     /// The unwritten bytes from JetStream, and the others beyond [`SHORT_MARK`]. Both include shared payloads.
     exempt: usize,
     behind: usize,
+    /// The output and the incomplete input of routes.
+    of_routes: usize,
 }
 
 impl Charge {
-    /// That of an open client.
+    /// That of an open connection.
     pub(crate) fn of(connection: &Connection) -> Option<Self> {
-        let client = connection.client().filter(|_| connection.closed.is_none())?;
-        Some(Self {
-            space: Some(client.space),
-            output: connection.output.own(),
-            other: connection.input.len() + client.held + client.responses.bytes,
-            exempt: connection.exempt,
-            behind: connection.pending().saturating_sub(connection.exempt + SHORT_MARK),
+        connection.closed.is_none().then(|| match connection.client() {
+            None => {
+                Self { of_routes: connection.pending() + connection.input.len(), ..Self::default() }
+            }
+            Some(client) => Self {
+                space: Some(client.space),
+                output: connection.output.own(),
+                input: connection.input.len(),
+                other: client.held + client.responses.bytes,
+                exempt: connection.exempt,
+                behind: connection.pending().saturating_sub(connection.exempt + SHORT_MARK),
+                of_routes: 0,
+            },
         })
     }
 }
@@ -46,44 +85,177 @@ impl Charge {
 pub(crate) struct ClientMemory {
     pub(crate) payloads: Payloads,
     pub(crate) rooms: Rooms,
+    pub(crate) credits: Credits,
+    pub(crate) ledger: Ledger,
     sum: Charge,
+    /// The clients that have unwritten output from JetStream.
+    readers: usize,
+    /// The two pieces of [`Part::Requests`]: the queues for the node, and its unanswered requests.
+    queued: usize,
+    backlog: u64,
+    own: Holdings,
+    of_node: Holdings,
+    /// What the node has been told, once it runs.
+    announced: Option<Holdings>,
+    has_news: bool,
+    /// The limits of the [`CLOSABLE`] parts at [`Stage::Close`].
+    closing: [u64; CLOSABLE.len()],
 }
 
 impl ClientMemory {
-    /// Replaces one client's charge. Returns the bytes of all clients.
-    pub(crate) fn update(&mut self, charge: &mut Charge, new: Charge, limits: &Limits) -> usize {
-        let old = replace(charge, new);
-        if let Some(space) = old.space {
-            self.rooms.count(space, old.exempt, 0, limits);
-        }
-        if let Some(space) = new.space {
-            self.rooms.count(space, 0, new.exempt, limits);
-        }
-        self.sum.output = self.sum.output + new.output - old.output;
-        self.sum.other = self.sum.other + new.other - old.other;
-        self.sum.exempt = self.sum.exempt + new.exempt - old.exempt;
-        self.sum.behind = self.sum.behind + new.behind - old.behind;
-        self.sum.output + self.sum.other + self.payloads.bytes
+    pub(crate) fn set_budget(&mut self, limits: &Limits) {
+        self.ledger = Ledger::new(limits.memory_budget.map(|bytes| bytes as u64));
+        self.ledger.set_all(self.own + self.of_node);
+        self.follow_ledger();
     }
 
-    /// If the clients are over a limit, returns the measure of each one's share in that.
-    pub(crate) fn excess(&self, limits: &Limits) -> Option<fn(&Connection) -> usize> {
-        let output = self.sum.output + self.payloads.bytes;
+    /// Replaces what the router holds for a part.
+    #[inline]
+    pub(crate) fn hold(&mut self, part: Part, bytes: u64) {
+        self.own[part] = bytes;
+        if self.ledger.set(part, bytes.saturating_add(self.of_node[part])) {
+            self.follow_ledger();
+        }
+    }
+
+    pub(crate) fn note_node(&mut self, part: Part, bytes: ByteCount) {
+        self.of_node[part] = bytes.get();
+        self.hold(part, self.own[part]);
+    }
+
+    fn follow_ledger(&mut self) {
+        self.closing = CLOSABLE.map(|(part, _)| self.ledger.limit(part, Stage::Close));
+        self.has_news = true;
+        self.credits.hasten();
+    }
+
+    /// Begins to exchange counts with a node that has started. Returns the first event for it.
+    pub(crate) fn link(&mut self) -> Option<ClientEvent> {
+        if self.ledger.budget().is_none() || self.announced.is_some() {
+            return None;
+        }
+        (self.announced, self.has_news) = (Some(Holdings::default()), true);
+        Some(ClientEvent::Holds(Part::Connections, ByteCount::new(0)))
+    }
+
+    /// Forgets a node that has ended.
+    pub(crate) fn unlink(&mut self, limits: &Limits) {
+        (self.announced, self.of_node, self.backlog) = Default::default();
+        self.rooms.forget_grants();
+        self.count_queued(0, 0);
+        self.set_budget(limits);
+    }
+
+    /// The next count that the node must learn of.
+    pub(crate) fn take_news(&mut self) -> Option<ClientEvent> {
+        let announced = self.announced.as_mut().filter(|_| take(&mut self.has_news))?;
+        let part = announced.follow(&self.own, self.ledger.step())?;
+        self.has_news = true;
+        Some(ClientEvent::Holds(part, ByteCount::new(self.own[part])))
+    }
+
+    /// Replaces the bytes of one queue for the node.
+    pub(crate) fn count_queued(&mut self, before: usize, now: usize) {
+        self.queued = self.queued + now - before;
+        self.hold(Part::Requests, self.queued as u64 + self.backlog);
+    }
+
+    pub(crate) fn count_connections(&mut self, clients: usize) {
+        self.hold(Part::Connections, clients as u64 * CONNECTION);
+    }
+
+    /// Replaces one connection's charge. Returns the bytes of all clients.
+    pub(crate) fn update(&mut self, charge: &mut Charge, new: Charge) -> usize {
+        let (old, sum) = (replace(charge, new), &mut self.sum);
+        sum.output = sum.output + new.output - old.output;
+        sum.input = sum.input + new.input - old.input;
+        sum.other = sum.other + new.other - old.other;
+        sum.exempt = sum.exempt + new.exempt - old.exempt;
+        sum.behind = sum.behind + new.behind - old.behind;
+        sum.of_routes = sum.of_routes + new.of_routes - old.of_routes;
+        self.readers = self.readers + usize::from(new.exempt > 0) - usize::from(old.exempt > 0);
+        let (Charge { input, other, exempt, of_routes, .. }, output) = (self.sum, self.output());
         // The sum alone would count a shared payload for each of its receivers.
-        let behind = self.sum.behind.min(output.saturating_sub(self.sum.exempt));
-        if output + self.sum.other > limits.max_client_memory {
-            Some(|it| it.charged.other + it.pending())
-        } else if behind > limits.max_total_pending {
-            Some(|it| it.charged.behind)
-        } else {
-            None
+        let deliveries = exempt.min(output);
+        self.hold(Part::Deliveries, deliveries as u64);
+        self.hold(Part::Output, (output - deliveries) as u64);
+        self.hold(Part::Input, input as u64);
+        self.hold(Part::Routes, of_routes as u64);
+        if self.ledger.budget().is_some() && (old.space, old.exempt) != (new.space, new.exempt) {
+            let counts = [(old.space, old.exempt, 0), (new.space, 0, new.exempt)];
+            for (space, before, now) in counts {
+                if let Some(space) = space {
+                    self.rooms.count(space, before, now, &self.ledger);
+                }
+            }
         }
+        output + input + other
     }
 
-    /// Lowers a mark for one client's unwritten bytes while memory is short.
-    pub(crate) fn mark(&self, limits: &Limits, usual: usize) -> usize {
-        let room = limits.max_client_memory.saturating_sub(self.sum.other);
-        let is_short = self.sum.output + self.payloads.bytes > limits.part(OUTPUT_PART, room / 2);
+    fn output(&self) -> usize {
+        self.sum.output + self.payloads.bytes
+    }
+
+    /// If the connections are over a limit, returns the measure of each one's share in that, and the
+    /// reason for closing the largest.
+    pub(crate) fn excess(&self, limits: &Limits) -> Option<(Measure, &'static str)> {
+        let output = self.output();
+        let behind = self.sum.behind.min(output.saturating_sub(self.sum.exempt));
+        if output + self.sum.input + self.sum.other > limits.max_client_memory {
+            let all: Measure = |held| {
+                held.client()
+                    .map_or(0, |_| held.charged.other + held.charged.input + held.pending())
+            };
+            return Some((all, OVER_CLIENT_MEMORY));
+        } else if behind > limits.max_total_pending {
+            return Some((|held| held.charged.behind, OVER_CLIENT_MEMORY));
+        }
+        self.ledger.budget()?;
+        let least = MIN_MESSAGES * limits.max_payload as u64;
+        let mut parts = CLOSABLE.iter().zip(self.closing);
+        let ((_, measure), _) =
+            parts.find(|((part, _), limit)| self.own[*part] > least.max(*limit))?;
+        Some((*measure, OVER_BUDGET))
+    }
+
+    /// Lowers a queue's usual mark while its part is over its limit.
+    pub(crate) fn queue_mark(&self, part: Part, usual: usize) -> usize {
+        if self.ledger.is_over(part) { usual / SHORT } else { usual }
+    }
+
+    /// Lowers the unwritten bytes from which a client slows its publishers, while memory is short.
+    pub(crate) fn publishing_mark(&self, limits: &Limits, usual: usize) -> usize {
+        let room = limits.max_client_memory.saturating_sub(self.sum.input + self.sum.other);
+        let is_short = self.output() > room / 2 || self.ledger.is_over(Part::Output);
         if is_short { usual.min(SHORT_MARK) } else { usual }
+    }
+
+    /// The same for the bytes from which JetStream pauses. Its readers get equal shares of half of its
+    /// part, because each may get a further read beyond its share.
+    pub(crate) fn delivery_mark(&self, limits: &Limits, usual: usize) -> usize {
+        let usual = self.publishing_mark(limits, usual);
+        if self.ledger.budget().is_none() {
+            return usual;
+        }
+        let share = self.ledger.first_limit(Part::Deliveries) / 2 / self.readers.max(1) as u64;
+        share.max(self.ledger.small_message()).min(usual as u64) as usize
+    }
+}
+
+/// A router's side of the server's [ledger](jetwake::ledger).
+#[derive(Debug)]
+pub struct Accounting<'a>(pub &'a mut Router);
+
+impl Accounting<'_> {
+    /// What the router holds, and under a budget also what the node has reported.
+    pub const fn ledger(&self) -> &Ledger {
+        &self.0.memory.ledger
+    }
+
+    /// Replaces the bytes of the requests that the node has taken and not answered.
+    pub fn note_backlog(&mut self, bytes: u64) {
+        if replace(&mut self.0.memory.backlog, bytes) != bytes {
+            self.0.memory.count_queued(0, 0);
+        }
     }
 }

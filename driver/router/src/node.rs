@@ -7,12 +7,14 @@ use bytes::{Bytes, BytesMut};
 use jetwake::Time;
 use jetwake::command::ClientCommand;
 use jetwake::event::{ClientEvent, ClientMessage};
+use jetwake::ledger::Part;
 use jetwake::sorted::SortedSet;
 
 use crate::Router;
 use crate::accounts::Space;
 use crate::congestion::{HIGH_MARK, ROUTE_MARK, Strain, Wait};
 use crate::connection::ConnectionId;
+use crate::credits;
 use crate::forward::Origin;
 use crate::frame::{Audience, Frame, Routed};
 use crate::gets::{GetLane, Sender};
@@ -23,6 +25,8 @@ use crate::table::{Entry, Key, Members};
 
 /// The bytes that an event counts beyond its contents.
 const EVENT_OVERHEAD: usize = 160;
+/// The events for which a queue that has drained keeps its capacity.
+const KEPT_EVENTS: usize = 4096;
 /// The size of a buffer that small messages share.
 const SHARED_BYTES: usize = 32 << 10;
 
@@ -58,6 +62,9 @@ impl NodeQueue {
         self.alerts.pop_front().or_else(|| self.gets.pop()).or_else(|| {
             let (event, bytes) = self.events.pop_front()?;
             self.bytes -= bytes;
+            if self.events.is_empty() && self.events.capacity() > KEPT_EVENTS {
+                self.events = VecDeque::new();
+            }
             if let ClientEvent::Message(_) = event {
                 self.gets.note_taken();
             }
@@ -97,6 +104,14 @@ impl NodeQueue {
             self.gets.note_queued(sender);
             self.push(event, bytes);
         }
+    }
+}
+
+/// Passes the node an event that concerns no account.
+pub(crate) fn tell_node(router: &mut Router, event: ClientEvent) {
+    if router.has_node {
+        router.node[0].alerts.push_back(event);
+        router.busy_accounts.insert(0);
     }
 }
 
@@ -155,11 +170,17 @@ impl Router {
             (false, true) => _ = self.busy_accounts.remove(&number),
             _ => {}
         }
-        if queue.bytes == before || queue.bytes < HIGH_MARK.under(&self.limits) {
+        if queue.bytes == before {
+            return;
+        }
+        self.memory.count_queued(before, queue.bytes);
+        if queue.bytes < self.memory.queue_mark(Part::Requests, HIGH_MARK) {
             return;
         }
         queue.is_full = true;
-        if pressure.client.is_some() || queue.bytes >= ROUTE_MARK.under(&self.limits) {
+        if pressure.client.is_some()
+            || queue.bytes >= self.memory.queue_mark(Part::Requests, ROUTE_MARK)
+        {
             pressure.wait = Some(Wait::Node(number));
         }
         if pressure.client.is_none() && !replace(&mut queue.is_announced, true) {
@@ -177,7 +198,9 @@ impl Router {
     /// connections that send to that account's JetStream stall.
     pub fn node_event(&mut self, account: u32) -> Option<ClientEvent> {
         let queue = self.node.get_mut(account as usize).filter(|it| !it.is_idle())?;
+        let before = queue.bytes;
         let mut event = queue.pop()?;
+        self.memory.count_queued(before, queue.bytes);
         // The router's subjects have no domain, but a node in a domain expects it in API requests.
         if let ClientEvent::Message(ClientMessage { subject, .. }) = &mut event
             && !self.identity.domain.is_empty()
@@ -189,7 +212,8 @@ impl Router {
         if queue.is_idle() {
             self.busy_accounts.remove(&account);
         }
-        if queue.bytes <= HIGH_MARK.under(&self.limits) / 2 && take(&mut queue.is_full) {
+        if queue.is_full && queue.bytes <= self.memory.queue_mark(Part::Requests, HIGH_MARK) / 2 {
+            queue.is_full = false;
             if take(&mut queue.is_announced)
                 && let Some(space) = self.accounts.served(account)
             {
@@ -203,9 +227,9 @@ impl Router {
 
     /// Whether any route has much unwritten output. The node's events say which deliveries must pause.
     pub fn is_congested(&self) -> bool {
-        self.routes
-            .values()
-            .any(|id| self.connections[id.0].pending() >= HIGH_MARK.under(&self.limits))
+        self.routes.values().any(|id| {
+            self.connections[id.0].pending() >= self.memory.queue_mark(Part::Routes, HIGH_MARK)
+        })
     }
 
     /// Performs a command of the node.
@@ -215,6 +239,10 @@ impl Router {
             ClientCommand::ForAccount(number, command) => (*number, &**command),
             command => (0, command),
         };
+        if let ClientCommand::Holds(part, bytes) = *command {
+            self.memory.note_node(part, bytes);
+            return self.sweep();
+        }
         let Some(space) = self.accounts.served(number) else { return };
         match command {
             ClientCommand::Subscribe { subject, queue }
@@ -225,7 +253,10 @@ impl Router {
                 let subscribes =
                     matches!(command, ClientCommand::Subscribe { .. }) && !self.is_node_withdrawn;
                 self.change_entry(entry, |entry| entry.node = subscribes);
-                self.memory.rooms.start(space, &self.limits);
+                self.memory.rooms.start(space, &self.memory.ledger);
+                if let Some(first) = self.memory.link() {
+                    tell_node(self, first);
+                }
             }
             ClientCommand::Hold { name, subjects } => {
                 holds::begin_everywhere(self, space, name, subjects)
@@ -235,6 +266,9 @@ impl Router {
                 holds::release(self, space, name.as_bytes());
             }
             ClientCommand::Reroute(message) => holds::route(self, space, message, None),
+            ClientCommand::AskForCredit(inbox, bytes) => {
+                credits::ask(self, space, inbox, bytes.get(), None)
+            }
             ClientCommand::RoomUsed => self.memory.rooms.note_used(space),
             ClientCommand::Publish(ClientMessage { subject, header, payload, .. })
                 if is_ticket(subject) =>
@@ -279,6 +313,8 @@ impl Router {
         let entry = &self.table.entries[id];
         let (members, present, key) = (entry.local(), entry.has_clients(), entry.key.clone());
         self.table.prune(id);
+        self.table.plan_release(self.now);
+        self.memory.hold(Part::Subscriptions, self.table.bytes());
         if members != before.0 {
             self.announce(&key, members);
         }

@@ -59,6 +59,8 @@ pub(crate) struct Output {
     /// The unwritten shared payloads, each with the value of `sealed` at its end.
     shared: VecDeque<(PayloadId, usize)>,
     shared_bytes: usize,
+    /// Some totals at which an operation ends, so that the output can be cut there.
+    ends: VecDeque<usize>,
 }
 
 impl Output {
@@ -86,6 +88,29 @@ impl Output {
             self.sealed += self.tail.len();
             self.chunks.push_back(take(&mut self.tail).into());
         }
+    }
+
+    /// Notes that the output ends with a whole operation.
+    pub(crate) fn note_end(&mut self) {
+        let end = self.sealed + self.tail.len();
+        if end - self.ends.back().copied().unwrap_or(self.written) >= CHUNK_BYTES / 16 {
+            self.ends.push_back(end);
+        }
+    }
+
+    /// Drops the output that the driver has not taken, except for the rest of an operation.
+    pub(crate) fn cut(&mut self) {
+        self.seal();
+        let taken = self.sealed - self.chunks.iter().map(Bytes::len).sum::<usize>();
+        let first = self.ends.iter().find(|end| **end >= taken).filter(|_| taken > 0);
+        let end = first.copied().unwrap_or(if taken > 0 { self.sealed } else { 0 });
+        let mut left = end - taken;
+        self.chunks.retain_mut(|chunk| {
+            chunk.truncate(left);
+            left -= chunk.len();
+            !chunk.is_empty()
+        });
+        (self.sealed, self.ends) = (end, VecDeque::new());
     }
 
     pub(crate) fn share(&mut self, payloads: &mut Payloads, payload: &Bytes) {
@@ -121,6 +146,7 @@ impl Output {
         while let Some((id, _)) = self.shared.pop_front_if(|(_, end)| *end <= self.written) {
             self.shared_bytes -= payloads.release(id);
         }
+        while self.ends.pop_front_if(|end| *end < self.written).is_some() {}
         if self.pending() == 0 {
             *self = Self::default();
         }

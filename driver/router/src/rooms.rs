@@ -1,23 +1,25 @@
 //! Under a memory budget, gives the node *room* for its output, a little at a time.
 //!
 //! A slow client pauses only its own deliveries, and by then it holds a whole message. Many such clients
-//! would exceed the budget together. An account therefore gets no room while its clients on any node have
-//! too much of JetStream's output unwritten. Only large messages need room.
+//! would exceed the budget together. So while an account's clients on any node have too much of
+//! JetStream's output unwritten, that output is *rationed*: each large message needs a
+//! [credit](crate::credits).
 //!
 //! Invariant: a node that has used up its room, or has lost it, gets a new one once no node is full.
 
 use std::mem::replace;
 
+use jetwake::event::ClientEvent;
+use jetwake::ids::ByteCount;
+use jetwake::ledger::{Ledger, Part};
 use jetwake::sorted::{SortedMap, SortedSet};
 
+use crate::ConnectionId;
 use crate::accounts::Space;
-use crate::{ConnectionId, Limits};
 
-/// The divisor of the memory budget that gives the unwritten bytes from which an account is full.
-const FULL_PART: usize = 4;
-/// The same for one room, and its largest size. One turn of the node sends little more than that.
-const ROOM_PART: usize = 64;
-const MAX_ROOM: usize = 8 << 20;
+/// The size of one room in the ledger's steps, and its largest size. One turn of the node sends little more.
+const ROOM_STEPS: u64 = 8;
+const MAX_ROOM: u64 = 8 << 20;
 
 /// The last room that the node got for an account.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,48 +46,62 @@ struct Account {
 pub(crate) enum News {
     /// For the other nodes.
     Full(bool),
-    /// For the local node, in bytes.
-    Room(usize),
+    ForNode(ClientEvent),
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Rooms {
     accounts: SortedMap<Space, Account>,
+    /// The number of accounts that have unwritten bytes.
+    readers: u64,
     /// The accounts that may have news.
     changed: SortedSet<Space>,
 }
 
 impl Account {
-    fn exceeds(&self, limits: &Limits) -> bool {
-        limits.memory_budget.is_some()
-            && self.unwritten > limits.part(FULL_PART, limits.max_client_memory / 2)
+    /// Whether the deliveries are near their limit, and this one of several `readers` has its share of that.
+    fn exceeds(&self, ledger: &Ledger, readers: u64) -> bool {
+        let limit = ledger.first_limit(Part::Deliveries);
+        // The margin keeps the nodes from hearing of each message.
+        let limit = if self.is_full { limit / 4 * 3 } else { limit };
+        ledger.held()[Part::Deliveries] >= limit && self.unwritten as u64 > limit / readers.max(1)
     }
 
-    fn take_news(&mut self, limits: &Limits) -> Option<News> {
-        let is_full = self.exceeds(limits);
+    fn take_news(&mut self, ledger: &Ledger, readers: u64) -> Option<News> {
+        let is_full = self.exceeds(ledger, readers);
         if replace(&mut self.is_full, is_full) != is_full {
             return Some(News::Full(is_full));
         }
         if is_full || !self.full_routes.is_empty() {
             let before = replace(&mut self.grant, Grant::Withheld);
-            return (before != Grant::Withheld).then_some(News::Room(0));
+            return (before != Grant::Withheld).then_some(News::ForNode(ClientEvent::Rationed));
         }
         if !matches!(self.grant, Grant::Used | Grant::Withheld) {
             return None;
         }
         self.grant = Grant::Given;
-        Some(News::Room(limits.part(ROOM_PART, MAX_ROOM).max(1)))
+        let room = ledger.step().saturating_mul(ROOM_STEPS).min(MAX_ROOM);
+        Some(News::ForNode(ClientEvent::Room(ByteCount::new(room))))
     }
 }
 
 impl Rooms {
     /// Gives the node its first room in an account that it has begun to serve.
-    pub(crate) fn start(&mut self, space: Space, limits: &Limits) {
-        if limits.memory_budget.is_some()
+    pub(crate) fn start(&mut self, space: Space, ledger: &Ledger) {
+        if ledger.budget().is_some()
             && self.accounts.get(&space).is_none_or(|it| it.grant == Grant::Unlimited)
         {
             self.note_used(space);
         }
+    }
+
+    /// The accounts that are full here.
+    pub(crate) fn full(&self) -> impl Iterator<Item = Space> {
+        self.accounts.iter().filter(|(_, account)| account.is_full).map(|(space, _)| *space)
+    }
+
+    pub(crate) fn is_full_behind(&self, space: Space, route: ConnectionId) -> bool {
+        self.accounts.get(&space).is_some_and(|account| account.full_routes.contains(&route))
     }
 
     pub(crate) fn forget_grants(&mut self) {
@@ -98,13 +114,15 @@ impl Rooms {
     }
 
     /// Replaces one client's unwritten bytes from JetStream.
-    pub(crate) fn count(&mut self, space: Space, old: usize, new: usize, limits: &Limits) {
+    pub(crate) fn count(&mut self, space: Space, old: usize, new: usize, ledger: &Ledger) {
         if old == new {
             return;
         }
         let account = self.accounts.entry(space).or_default();
+        self.readers -= u64::from(account.unwritten > 0);
         account.unwritten = account.unwritten + new - old;
-        if account.exceeds(limits) != account.is_full {
+        self.readers += u64::from(account.unwritten > 0);
+        if account.exceeds(ledger, self.readers) != account.is_full {
             self.changed.insert(space);
         }
     }
@@ -128,10 +146,12 @@ impl Rooms {
         }
     }
 
-    pub(crate) fn take_news(&mut self, limits: &Limits) -> Option<(Space, News)> {
+    pub(crate) fn take_news(&mut self, ledger: &Ledger) -> Option<(Space, News)> {
         loop {
             let space = *self.changed.first()?;
-            if let Some(news) = self.accounts.get_mut(&space).and_then(|it| it.take_news(limits)) {
+            if let Some(news) =
+                self.accounts.get_mut(&space).and_then(|it| it.take_news(ledger, self.readers))
+            {
                 return Some((space, news));
             }
             self.changed.pop_first();

@@ -14,6 +14,7 @@ use crate::Router;
 use crate::accounts::Space;
 use crate::congestion::{Excess, Wait};
 use crate::connection::{ConnectionId, Peer};
+use crate::credits;
 use crate::forward::Origin;
 use crate::frame::Frame;
 use crate::holds;
@@ -195,7 +196,16 @@ impl Router {
                 self.route_mut(id).full.remove(&space);
                 self.resume(Wait::Peer(id, space));
             }
-            Frame::OutputFull(space, is_full) => self.memory.rooms.set_full(space, id, is_full),
+            Frame::OutputFull(space, is_full) => {
+                self.memory.rooms.set_full(space, id, is_full);
+                if !is_full {
+                    self.memory.credits.recall(id, |asked| asked == space);
+                }
+            }
+            Frame::AskForCredit { space, inbox, bytes } => {
+                credits::ask(self, space, inbox, bytes, Some(id))
+            }
+            Frame::Credit(space, inbox) => self.memory.credits.note_granted(id, space, inbox),
             Frame::Hold { space, name, subjects } => {
                 self.holds.begin(self.now, space, name, subjects)
             }
@@ -230,13 +240,18 @@ impl Router {
         if PING_INTERVAL * *intervals >= self.limits.route_silence.max(2 * PING_INTERVAL) {
             return self.doom(id, crate::router::STALE);
         }
+        if self.route_mut(id).silent_intervals == SUSPECT_INTERVALS {
+            stop_waiting_for(self, id);
+        }
         self.write_frame(id, &Frame::Ping);
+        for space in self.memory.rooms.full().collect::<Vec<_>>() {
+            self.write_frame(id, &Frame::OutputFull(space, true));
+        }
         self.set_timer(id, Some(self.now + PING_INTERVAL));
     }
 
     pub(crate) fn forget_route(&mut self, id: ConnectionId) {
         self.routes.retain(|_, route| *route != id);
-        self.memory.rooms.forget_route(id);
         for entry in take(&mut self.route_mut(id).entries) {
             let routes = self.table.entries[entry].routes.iter_mut();
             routes
@@ -246,8 +261,16 @@ impl Router {
         }
         self.update_clients();
         holds::confirm(self);
-        for space in take(&mut self.route_mut(id).full) {
-            self.resume(Wait::Peer(id, space));
-        }
+        stop_waiting_for(self, id);
     }
+}
+
+/// Ends all that waits for a node which is silent or gone, so that it delays only its own clients.
+fn stop_waiting_for(router: &mut Router, id: ConnectionId) {
+    router.memory.rooms.forget_route(id);
+    router.memory.credits.recall(id, |_| true);
+    for space in take(&mut router.route_mut(id).full) {
+        router.resume(Wait::Peer(id, space));
+    }
+    router.release_senders(id);
 }

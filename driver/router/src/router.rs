@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jetwake::Time;
-use jetwake::event::ClientEvent;
-use jetwake::ids::ByteCount;
+use jetwake::ledger::Part;
 use jetwake::random::Random;
 use jetwake::sorted::{SortedMap, SortedSet};
 use slab::Slab;
@@ -19,11 +18,12 @@ use slab::Slab;
 use crate::accounts::Accounts;
 use crate::congestion::{CLIENT_MARK, Congestion, HIGH_MARK, Pressure};
 use crate::connection::{Connection, ConnectionId, Peer, Traffic};
+use crate::credits;
 use crate::frame::Frame;
 use crate::holds::{self, Holds};
 use crate::intake::Intake;
 use crate::memory::{Charge, ClientMemory};
-use crate::node::NodeQueue;
+use crate::node::{NodeQueue, tell_node};
 use crate::operator::{Events, Requests, Tickets};
 use crate::output::Output;
 use crate::policy::Policies;
@@ -35,7 +35,6 @@ use crate::trace::Traces;
 use crate::{Barrier, Identity, Limits};
 
 pub(crate) const SLOW_CONSUMER: &str = "Slow Consumer (Pending Bytes)";
-const OUT_OF_MEMORY: &str = "Slow Consumer (max_client_memory)";
 /// The subscriptions of closed connections that one step removes, and the pause before the next.
 const ORPHANS_PER_STEP: usize = 1024;
 const ORPHAN_PAUSE: Duration = Duration::from_millis(1);
@@ -168,6 +167,7 @@ impl Router {
             timers: SortedSet::new(),
             last_number: 0,
         };
+        router.memory.set_budget(&router.limits);
         router.configure_accounts();
         router
     }
@@ -318,6 +318,8 @@ impl Router {
             self.traces.deadline(),
             self.intake.deadline(),
             self.holds.deadline(),
+            self.memory.credits.deadline(),
+            self.table.release_at,
         ]
         .into_iter()
         .flatten()
@@ -330,6 +332,9 @@ impl Router {
         self.now = now;
         self.expire_traces();
         holds::expire(self);
+        self.memory.credits.expire(now);
+        self.table.expire(now);
+        self.memory.hold(Part::Subscriptions, self.table.bytes());
         self.intake.expire(now, &mut self.connections);
         if self.sweep_at <= now {
             self.sweep_at = now + ORPHAN_PAUSE;
@@ -374,12 +379,14 @@ impl Router {
             (connection.pending().saturating_sub(connection.exempt), connection.route().is_some());
         let limit = if is_route { MAX_ROUTE_PENDING } else { self.limits.max_pending };
         if pending > limit {
-            return self.evict(id, SLOW_CONSUMER);
+            self.doom(id, SLOW_CONSUMER);
+            return self.connections[id.0].output = Output::default();
         }
+        connection.output.note_end();
         connection.is_congested |=
             connection.pending() >= high_mark(connection, &self.limits, &self.memory);
         self.congestion.pressure.slow_client |=
-            !is_route && pending > self.memory.mark(&self.limits, limit / 4 * 3);
+            !is_route && pending > self.memory.publishing_mark(&self.limits, limit / 4 * 3);
         self.wake(id);
         self.charge(id);
     }
@@ -390,26 +397,25 @@ impl Router {
         }
     }
 
-    /// Updates a client's share of the memory, and closes the largest clients while the sum is over
-    /// the limit.
+    /// Updates a connection's share of the memory, and closes the largest ones while the sum is over
+    /// a limit.
     pub(crate) fn charge(&mut self, id: ConnectionId) {
         let connection = &mut self.connections[id.0];
         let Some(charge) = Charge::of(connection) else { return };
-        self.counters.client_memory =
-            self.memory.update(&mut connection.charged, charge, &self.limits);
-        let is_open_client =
-            |(_, it): &(_, &Connection)| it.closed.is_none() && it.client().is_some();
-        while let Some(share) = self.memory.excess(&self.limits)
-            && let Some((largest, _)) =
-                self.connections().filter(is_open_client).max_by_key(|(_, it)| share(it))
+        self.counters.client_memory = self.memory.update(&mut connection.charged, charge);
+        self.memory.credits.follow(self.now, id, connection, &self.memory.ledger);
+        while let Some((share, reason)) = self.memory.excess(&self.limits)
+            && let open = self.connections().filter(|(_, held)| held.closed.is_none())
+            && let Some((largest, held)) = open.max_by_key(|(_, held)| share(held))
+            && share(held) > 0
         {
-            self.evict(largest, OUT_OF_MEMORY);
+            self.doom(largest, reason);
+            let Connection { output, peer, .. } = &mut self.connections[largest.0];
+            output.cut();
+            if let Peer::Client(_) = peer {
+                output.buffer().extend_from_slice(format!("-ERR '{reason}'\r\n").as_bytes());
+            }
         }
-    }
-
-    fn evict(&mut self, id: ConnectionId, reason: &'static str) {
-        self.doom(id, reason);
-        self.connections[id.0].output = Output::default();
     }
 
     /// Closes a connection, after an `-ERR` if it is a client's.
@@ -441,7 +447,7 @@ impl Router {
             self.counters.failed_logins +=
                 u64::from(reason == AUTHORIZATION || reason.starts_with("TLS"));
             self.counters.client_memory =
-                self.memory.update(&mut connection.charged, Charge::default(), &self.limits);
+                self.memory.update(&mut connection.charged, Charge::default());
             self.set_timer(id, None);
             self.doomed.push(id);
             self.wake(id);
@@ -463,16 +469,22 @@ impl Router {
             self.relieve(id);
             self.remove_orphans(ORPHANS_PER_STEP.min(self.orphans.len() - before));
         }
-        while let Some(id) = self.intake.start_next(self.now, &mut self.connections, &self.limits) {
+        while let Some(id) = self.intake.start_next(
+            self.now,
+            &mut self.connections,
+            (&self.limits, &self.memory.ledger),
+        ) {
             self.wake(id);
         }
-        while let Some((space, news)) = self.memory.rooms.take_news(&self.limits) {
+        while let Some((space, news)) = self.memory.rooms.take_news(&self.memory.ledger) {
             match news {
                 News::Full(is_full) => self.broadcast(&Frame::OutputFull(space, is_full)),
-                News::Room(bytes) => {
-                    self.alert_node(space, ClientEvent::Room(ByteCount::new(bytes as u64)));
-                }
+                News::ForNode(event) => self.alert_node(space, event),
             }
+        }
+        credits::respond(self);
+        while let Some(event) = self.memory.take_news() {
+            tell_node(self, event);
         }
     }
 
@@ -500,7 +512,7 @@ impl Router {
 /// The unwritten bytes from which a connection is congested.
 fn high_mark(connection: &Connection, limits: &Limits, memory: &ClientMemory) -> usize {
     match connection.route() {
-        Some(_) => HIGH_MARK.under(limits),
-        None => memory.mark(limits, CLIENT_MARK.min(limits.max_pending / 2)),
+        Some(_) => memory.queue_mark(Part::Routes, HIGH_MARK),
+        None => memory.delivery_mark(limits, CLIENT_MARK.min(limits.max_pending / 2)),
     }
 }

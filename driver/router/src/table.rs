@@ -1,8 +1,10 @@
 //! The subscriptions of the whole cluster, by subject and queue group.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use jetwake::FilterTree;
 use jetwake::sorted::SortedMap;
+use jetwake::{FilterTree, Time};
 use slab::Slab;
 
 use crate::ConnectionId;
@@ -99,20 +101,70 @@ pub(crate) struct Table {
     /// The filters of each space. The value of a filter indexes `queues`.
     filters: SortedMap<Space, FilterTree<usize>>,
     queues: Slab<Queues>,
+    /// The memory of the filters and the keys.
+    heap: u64,
+    /// The time at which the slabs give memory back.
+    pub(crate) release_at: Option<Time>,
+}
+
+/// What an entry, and a subscription, have on the heap beside their texts.
+const ENTRY: u64 = 100;
+const SUBSCRIPTION: u64 = 130;
+/// The items that a slab keeps room for.
+const MIN_SLAB: usize = 1024;
+const RELEASE_DELAY: Duration = Duration::from_secs(1);
+
+impl Key {
+    fn bytes(&self) -> u64 {
+        ENTRY + (self.subject.len() + self.queue.len()) as u64
+    }
 }
 
 impl Table {
+    /// The memory of the table, and of the clients' lists of their subscriptions.
+    pub(crate) fn bytes(&self) -> u64 {
+        let slabs = self.entries.capacity() * size_of::<Entry>()
+            + self.subscriptions.capacity() * size_of::<(usize, Subscription)>()
+            + self.queues.capacity() * size_of::<Queues>();
+        self.heap + slabs as u64 + self.subscriptions.len() as u64 * SUBSCRIPTION
+    }
+
+    /// Whether most of the table's memory is unused, and only kept by a few late subscriptions.
+    pub(crate) fn is_sparse(&self) -> bool {
+        self.entries.len() * 4 < self.entries.capacity()
+    }
+
+    /// Plans to free the ends of the slabs once most of their items have gone. That takes time for each item.
+    pub(crate) fn plan_release(&mut self, now: Time) {
+        let is_sparse =
+            |length: usize, capacity: usize| length * 4 < capacity && capacity > MIN_SLAB;
+        if is_sparse(self.entries.len(), self.entries.capacity())
+            || is_sparse(self.subscriptions.len(), self.subscriptions.capacity())
+        {
+            self.release_at.get_or_insert(now + RELEASE_DELAY);
+        }
+    }
+
+    pub(crate) fn expire(&mut self, now: Time) {
+        if self.release_at.take_if(|due| *due <= now).is_some() {
+            self.entries.shrink_to_fit();
+            self.subscriptions.shrink_to_fit();
+            self.queues.shrink_to_fit();
+        }
+    }
+
     /// Finds or adds the entry of a key.
     pub(crate) fn entry(&mut self, key: Key) -> usize {
         let filters = self.filters.entry(key.space).or_default();
         let queues = filters.get(&key.subject).copied().unwrap_or_else(|| {
             let queues = self.queues.insert(Queues::default());
-            filters.insert(&key.subject, queues);
+            filters.insert_counted(&key.subject, queues, &mut self.heap);
             queues
         });
         let (Queues { plain, groups }, queue) = (&mut self.queues[queues], key.queue.clone());
         let add = || {
             let (clients, node, routes, strain) = Default::default();
+            self.heap += key.bytes();
             self.entries.insert(Entry { key, clients, node, routes, strain })
         };
         if queue.is_empty() {
@@ -128,6 +180,7 @@ impl Table {
         if entry.node || !entry.clients.is_empty() || !entry.routes.is_empty() {
             return;
         }
+        self.heap -= entry.key.bytes();
         let Key { space, subject, queue } = self.entries.remove(id).key;
         let filters = self.filters.entry(space).or_default();
         let Some(&queues) = filters.get(&subject) else { return };
@@ -135,7 +188,7 @@ impl Table {
         let _ = if queue.is_empty() { plain.take() } else { groups.remove(&queue) };
         if plain.is_none() && groups.is_empty() {
             self.queues.remove(queues);
-            filters.remove(&subject);
+            filters.remove_counted(&subject, &mut self.heap);
         }
     }
 

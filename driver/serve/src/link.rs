@@ -11,7 +11,7 @@ use jetwake::event::ClientEvent;
 use jetwake::options::ClientOptions;
 use jetwake::sorted::SortedMap;
 use jetwake_net::transport::LocalClients;
-use jetwake_router::{Departure, Router};
+use jetwake_router::{Accounting, Departure, Router};
 use jetwake_tokio::memory_budget::MemoryBudget;
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -19,9 +19,9 @@ use crate::shared::Shared;
 
 /// An account's backlog at which the node takes no more of its events, so that publishers stall.
 const MAX_BACKLOG: u64 = 16 << 20;
-/// The divisor of the memory budget that lowers it.
-const BACKLOG_PART: u64 = 32;
-/// The multiple of that backlog up to which the node still takes gets. It refuses them from four.
+/// The multiple of that backlog from which the node refuses requests.
+const REFUSAL_FACTOR: u64 = 4;
+/// The multiple of that backlog up to which the node still takes gets.
 const GETS_FACTOR: u64 = 2;
 /// Maximum duration of such a pause. Then the node gets the messages and refuses what exceeds its
 /// own limit, so that one stream without a quorum does not block the others.
@@ -110,7 +110,8 @@ impl Link {
         let mut options = ClientOptions::default();
         options.cluster = cluster.into();
         let names = shared.with(|state| state.router.identity().accounts.clone());
-        let max_backlog = MemoryBudget::part(budget, BACKLOG_PART, MAX_BACKLOG);
+        let max_backlog =
+            MemoryBudget::fit_queue(budget, MAX_BACKLOG * REFUSAL_FACTOR) / REFUSAL_FACTOR;
         let pauses = Pauses { max_backlog, ends: SortedMap::new() };
         let (connected, has_taken, commands) = Default::default();
         Self { shared, options, names, connected, pauses, has_taken, commands }
@@ -139,6 +140,7 @@ impl LocalClients for Link {
         });
         let waiting = Waiting { paused: paused.collect(), waker: context.waker().clone() };
         self.shared.with(|state| {
+            Accounting(&mut state.router).note_backlog(backlogs.iter().sum());
             if waiting.is_over(&state.router) || !state.settings.is_empty() {
                 return Poll::Ready(());
             }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jetwake_router::{Identity, Limits, Listener};
-use jetwake_tokio::memory_budget::MemoryBudget;
 use rustix::net::{AddressFamily, SocketType, sockopt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -20,10 +19,6 @@ use crate::reload::{check_stays_closed, describe};
 use crate::server::most_sockets;
 use crate::shared::Shared;
 use crate::socket_threads::SocketThreads;
-
-/// The divisors of the memory budget that give the defaults of `max_client_memory` and `max_total_pending`.
-const CLIENTS_PART: usize = 2;
-const PENDING_PART: usize = 8;
 
 /// The length of the queue of connections that wait to be accepted.
 const BACKLOG: i32 = 4096;
@@ -139,19 +134,6 @@ async fn accept<F: Future<Output = ()> + Send + 'static>(
     }
 }
 
-/// Lowers the limits, unless `max_client_memory` is set. They keep room for a few of the largest messages.
-fn fit_to_budget(limits: &mut Limits, budget: MemoryBudget) {
-    let (budget, usual) = (usize::try_from(budget.bytes).unwrap_or(usize::MAX), Limits::default());
-    limits.memory_budget = Some(budget);
-    if limits.max_client_memory == usual.max_client_memory {
-        let part = |divisor: usize, messages| {
-            limits.max_payload.saturating_mul(messages).max(budget / divisor)
-        };
-        limits.max_client_memory = part(CLIENTS_PART, 4).min(usual.max_client_memory);
-        limits.max_total_pending = part(PENDING_PART, 2).min(limits.max_total_pending);
-    }
-}
-
 impl Addresses {
     /// The router's view of both listeners, given its view so far.
     pub(crate) fn describe(
@@ -161,9 +143,8 @@ impl Addresses {
         identity: Identity,
     ) -> Result<(Identity, Limits), ServeError> {
         let (mut identity, mut limits) = describe(config, gate, self.standard, identity)?;
-        if let Some(budget) = config.memory_budget()? {
-            fit_to_budget(&mut limits, budget);
-        }
+        let budget = config.memory_budget()?;
+        limits.memory_budget = budget.map(|budget| budget.bytes.try_into().unwrap_or(usize::MAX));
         if let (Some(address), Some(view), Some(websocket)) =
             (self.websocket, config.for_websocket(), &gate.websocket)
         {

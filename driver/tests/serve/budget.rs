@@ -4,7 +4,7 @@ use super::*;
 use crate::support::assert_contains;
 
 #[tokio::test]
-async fn subscriptions_may_take_the_clients_whole_part() {
+async fn subscriptions_may_take_the_free_memory() {
     for (settings, stays) in [("", true), ("max_client_memory: 4MB", false)] {
         let mut servers = Servers::new();
         servers.start(0, settings, &["--max-memory", "32MiB"]).await;
@@ -19,14 +19,14 @@ async fn subscriptions_may_take_the_clients_whole_part() {
 }
 
 #[tokio::test]
-async fn a_subscriber_that_never_reads_is_closed_before_the_clients_whole_part() {
+async fn a_subscriber_that_never_reads_is_closed_before_the_budget_is_exceeded() {
     let mut servers = Servers::new();
     servers.start(0, "", &["--max-memory", "32MiB"]).await;
     let mut subscriber = Raw::connect(&servers.address(0), "", "SUB a 1|PING|").await;
     assert_eq!(subscriber.line().await, "PONG");
-    let flood = format!("PUB a 1000000|{}|", "x".repeat(1_000_000)).repeat(15);
+    let flood = format!("PUB a 1000000|{}|", "x".repeat(1_000_000)).repeat(25);
     let _publisher = Raw::connect(&servers.address(0), "", &flood).await;
-    servers.logs(0, "Slow Consumer (max_client_memory)").await;
+    servers.logs(0, "the memory budget, max_memory, is used up").await;
 }
 
 #[tokio::test]

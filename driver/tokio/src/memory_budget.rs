@@ -4,11 +4,14 @@ use std::path::Path;
 use std::sync::OnceLock;
 
 use jetwake::config::ConfigError;
+use jetwake::ledger::Ledger;
 
 use crate::LOG;
 
 /// The smallest budget. The process needs about half of that without any data.
 const MIN: u64 = 32 << 20;
+/// The resident size of a server without data.
+pub(crate) const PROCESS_BYTES: u64 = 16 << 20;
 /// nats-server's Helm chart sets this variable of the Go runtime.
 const VARIABLE: &str = "GOMEMLIMIT";
 
@@ -58,6 +61,11 @@ impl MemoryBudget {
             .then_some(Self { bytes: bytes.max(MIN), source })
     }
 
+    /// Lowers the `usual` size of a queue to the share that the ledger guarantees.
+    pub fn fit_queue(budget: Option<Self>, usual: u64) -> u64 {
+        budget.map_or(usual, |budget| usual.min(Ledger::guaranteed_share(budget.bytes)))
+    }
+
     /// One part in `divisor` of the budget, and at most `max`.
     pub fn part(budget: Option<Self>, divisor: u64, max: u64) -> u64 {
         budget.map_or(max, |it| max.min(it.bytes / divisor))
@@ -91,15 +99,18 @@ fn cgroup_limit(root: &Path) -> Option<u64> {
         std::fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_else(|_| "0::/".into());
     let limit = |line: &str| {
         let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-        let (mount, file) = match controllers {
-            "" => ("sys/fs/cgroup", "memory.max"),
+        let (mount, files): (_, &[&str]) = match controllers {
+            // Beyond `memory.high` the kernel throttles the process.
+            "" => ("sys/fs/cgroup", &["memory.max", "memory.high"]),
             _ if controllers.split(',').any(|it| it == "memory") => {
-                ("sys/fs/cgroup/memory", "memory.limit_in_bytes")
+                ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
             }
             _ => return None,
         };
-        let read = |dir: &Path| std::fs::read_to_string(root.join(mount).join(dir).join(file)).ok();
-        let limits = Path::new(path.trim_start_matches('/')).ancestors().filter_map(read);
+        let dirs = Path::new(path.trim_start_matches('/')).ancestors();
+        let paths = dirs
+            .flat_map(|dir| files.iter().map(move |file| root.join(mount).join(dir).join(file)));
+        let limits = paths.filter_map(|path| std::fs::read_to_string(path).ok());
         limits.filter_map(|text| text.trim().parse().ok()).min()
     };
     own.lines().filter_map(limit).min()
@@ -115,6 +126,7 @@ mod tests {
         for (own, files, expected) in [
             ("0::/\n", &[(second, "268435456\n")][..], Some(256 << 20)),
             ("0::/\n", &[(second, "max\n")], None),
+            ("0::/\n", &[(second, "9\n"), ("memory.high", "8\n")], Some(8)),
             (
                 "0::/a/b\n",
                 &[("a/b/memory.max", "max"), ("a/memory.max", "7"), ("c/memory.max", "3")],

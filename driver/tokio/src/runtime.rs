@@ -221,6 +221,8 @@ pub struct Runtime<S> {
     conflict: Option<String>,
     /// When the node last logged that it has reached a storage limit.
     storage_limit_logged: Option<Time>,
+    /// The memory of the monitor's answers, as the node knows it.
+    answer_bytes: u64,
     pub(crate) hub: Hub,
 }
 
@@ -273,6 +275,7 @@ impl<S: Storage> Runtime<S> {
             monitor: None,
             conflict: None,
             storage_limit_logged: None,
+            answer_bytes: 0,
             hub,
         };
         let now = runtime.clock.now();

@@ -41,7 +41,7 @@ use crate::client::META_GROUP;
 use crate::clock::Clock;
 use crate::disk::{Disk, DiskError, Owner};
 use crate::embed::{Hub, JetStreamHandle, StreamHandle};
-use crate::memory_budget::MemoryBudget;
+use crate::memory_budget::{MemoryBudget, PROCESS_BYTES};
 use crate::monitor::{About, Monitor};
 use crate::runtime::{Observer, Runtime, RuntimeError, Storage};
 use crate::settings::{ServerConfig, Settings};
@@ -360,21 +360,24 @@ impl<S: Storage> StorageServer<S> {
     }
 }
 
-/// Limits the queues for each peer and client, and that of the event loop, to a part of the memory budget.
+/// Fits the queues for each peer and client, and that of the event loop, to the memory budget.
 fn fit_queues(bounds: &mut Bounds, budget: Option<MemoryBudget>) {
-    for (bytes, divisor) in [(&mut bounds.peer_queue, 8), (&mut bounds.client_bytes, 32)] {
-        *bytes = MemoryBudget::part(budget, divisor, *bytes as u64) as usize;
+    /// A batch takes up to two read buffers, and the node may hold it for a further turn.
+    const BATCH_BYTES: u64 = 4 * (256 << 10);
+    for bytes in [&mut bounds.peer_queue, &mut bounds.client_bytes] {
+        *bytes = MemoryBudget::fit_queue(budget, *bytes as u64) as usize;
     }
-    // A batch takes up to two read buffers of 256 KiB.
-    bounds.batches = MemoryBudget::part(budget, 16 << 20, bounds.batches as u64).max(4) as usize;
+    let bytes =
+        MemoryBudget::fit_queue(budget, (bounds.batches as u64).saturating_mul(BATCH_BYTES));
+    bounds.batches = (bytes / BATCH_BYTES).max(4) as usize;
 }
 
-/// Passes the memory budget to the node, and limits its backlog and its cache to a part of that.
+/// Passes the memory budget to the node, and fits its backlog to that.
 fn apply_budget(setup: &mut Setup, budget: Option<MemoryBudget>) {
     setup.memory_budget = budget.map(|it| ByteCount::new(it.bytes));
-    let Some(clients) = &mut setup.options.clients else { return };
-    for (bytes, divisor) in [(&mut clients.backlog, 8), (&mut clients.cache, 64)] {
-        *bytes = ByteCount::new(MemoryBudget::part(budget, divisor, bytes.get()));
+    setup.process_memory = ByteCount::new(PROCESS_BYTES);
+    if let Some(clients) = &mut setup.options.clients {
+        clients.backlog = ByteCount::new(MemoryBudget::fit_queue(budget, clients.backlog.get()));
     }
 }
 

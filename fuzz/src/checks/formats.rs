@@ -504,7 +504,8 @@ pub fn stream_state(input: &[u8]) {
             state.deleted.iter().map(|block| block.len()).fold(0, u64::saturating_add);
         assert_eq!(sequences, state.deleted.sequences());
     }
-    // As a snapshot, it may stand behind the stream's configuration.
+    // As a snapshot, it may stand behind the stream's configuration and its message ids.
+    assert!(jetwake::stream::ids_in_snapshot(input) <= input.len() / 18);
     if let Ok(read) = decode_snapshot(&Bytes::copy_from_slice(input), &limits) {
         assert!(read.state.first <= read.state.last.next());
     }

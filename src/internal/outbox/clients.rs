@@ -3,9 +3,12 @@
 use alloc::vec::Vec;
 use core::mem::swap;
 
+use bytes::Bytes;
+
 use super::Outbox;
 use crate::command::{Answer, ClientCommand, Command};
 use crate::event::ClientMessage;
+use crate::ids::ByteCount;
 use crate::ids::{GroupId, RequestId};
 use crate::internal::client_link::{
     ClientLink, FIRST_CLIENT_REQUEST, NotSent, REQUEST_BITS, Route, Subscription,
@@ -152,7 +155,7 @@ impl Outbox {
     /// Records the state of the connection, and issues all subscriptions on a new one.
     pub(crate) fn set_client_connection(&mut self, max_payload: Option<u64>) {
         self.clients.max_payload = max_payload;
-        self.clients.room = None;
+        (self.clients.room, self.clients.credits) = (None, None);
         if max_payload.is_some() && !self.is_of_worker {
             let mut all: Vec<_> = self.clients.subscriptions.values().flatten().cloned().collect();
             all.extend(self.clients.of_workers.iter().map(|(it, _)| it.clone()));
@@ -204,6 +207,26 @@ impl Outbox {
         self.push_for_clients(ClientCommand::Deliver { to, queue, message });
         self.use_room(size);
         Ok(())
+    }
+
+    /// Whether a large message may be read for an inbox. If it lacks only a credit, asks for that.
+    pub(crate) fn may_send_large(&mut self, inbox: &Bytes, bytes: u64) -> bool {
+        let Some(credits) = &mut self.clients.credits else { return self.clients.has_room() };
+        if credits.has(inbox) {
+            return true;
+        }
+        if credits.ask(inbox) {
+            let ask = ClientCommand::AskForCredit(inbox.clone(), ByteCount::new(bytes));
+            self.push_for_clients(ask);
+        }
+        false
+    }
+
+    /// Notes that the read of a large message for an inbox has begun.
+    pub(crate) fn spend_credit(&mut self, inbox: &Bytes) {
+        if let Some(credits) = &mut self.clients.credits {
+            credits.spend(inbox);
+        }
     }
 
     fn use_room(&mut self, bytes: u64) {

@@ -41,6 +41,7 @@ use crate::ids::{GroupId, Index, Sequence, Term};
 use crate::internal::trail::Landmark;
 use crate::internal::work::Exhausted;
 use crate::jetstream::link::Link;
+use crate::ledger::Part;
 use crate::stream::Expiring;
 use crate::stream::index::StreamIndex;
 use crate::time::{Duration, Time};
@@ -56,6 +57,9 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The time after which a leader without a current replica of the stream steps down.
 const PATIENCE: Duration = Duration::from_secs(3);
 
+/// The unacknowledged messages that a consumer may have however full the memory is.
+const MIN_PENDING: usize = 64;
+
 /// The reason why a run of deliveries ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stop {
@@ -67,7 +71,7 @@ pub(super) enum Stop {
     Ineligible,
     Paused(Time),
     Paced(Time),
-    /// `max_ack_pending` is reached, or the limit of deferred messages.
+    /// `max_ack_pending` is reached, the limit of deferred messages, or the memory budget.
     Unacknowledged,
     /// The next message must be read first.
     Reading,
@@ -261,6 +265,12 @@ impl Dispatcher {
             _ if lagging || stop == Stop::Behind => Some(now + REPLICA_WAIT),
             _ => None,
         };
+        if !matches!(stop, Stop::Reading | Stop::Searching) {
+            self.outgoing.release_memory();
+            if let Some(reader) = &mut self.reader {
+                reader.release_memory();
+            }
+        }
         self.limit_held(turn);
         self.count_backlog(turn);
         let deadlines = [
@@ -448,11 +458,14 @@ impl Dispatcher {
                 propose_delivery(turn, self.delivered, 1);
             }
         }
+        let mut inboxes = self.push.iter().map(|push| &push.subject).chain(self.pulls.inboxes());
+        let inbox = inboxes.find(|inbox| !turn.link.interest.is_congested(inbox));
+        drop(inboxes);
         if stop == Stop::Drained {
             self.skip_ahead(turn, index);
         } else if let Some(reader) = &mut self.reader
             && (stop == Stop::Reading || self.delivered.consumer != before.consumer)
-            && reader.read(turn, &self.acks.due, demand, stop == Stop::Reading).is_err()
+            && reader.read(turn, &self.acks.due, (demand, inbox), stop == Stop::Reading).is_err()
             && stop == Stop::Reading
         {
             return Stop::Searching;
@@ -501,6 +514,7 @@ impl Dispatcher {
     pub(super) fn awaits_room(&self, link: &Link) -> bool {
         let mut inboxes = self.push.iter().map(|push| &push.subject).chain(self.pulls.inboxes());
         link.congested
+            || self.reader.as_ref().is_some_and(|reader| reader.awaits_credit)
             || link.interest.has_congestion() && inboxes.any(|it| link.interest.is_congested(it))
     }
 
@@ -536,6 +550,11 @@ impl Dispatcher {
             }
             Some(_) => {}
             None if unacknowledged >= turn.consumer.max_ack_pending(limits) => {
+                return Err(Stop::Unacknowledged);
+            }
+            None if unacknowledged >= MIN_PENDING
+                && !turn.context.pace.allowed.admits(Part::PendingAcks) =>
+            {
                 return Err(Stop::Unacknowledged);
             }
             None if turn.drained => return Err(Stop::Drained),

@@ -30,6 +30,10 @@ struct Queued {
     message: ClientMessage,
 }
 
+fn size(message: &ClientMessage) -> u64 {
+    (size_of::<Queued>() + message.subject.len() + message.reply.len()) as u64 + message.size()
+}
+
 /// The messages that wait for a commit.
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
@@ -50,8 +54,15 @@ impl Outgoing {
         self.bytes
     }
 
+    /// Frees the queue if it has drained.
+    pub(super) fn release_memory(&mut self) {
+        if self.queue.is_empty() {
+            self.queue = VecDeque::new();
+        }
+    }
+
     pub(super) fn deliver(&mut self, step: u64, to: (Bytes, Bytes), message: ClientMessage) {
-        self.bytes += message.size();
+        self.bytes += size(&message);
         self.queue.push_back(Queued { step, to: Some(to), captured: false, message });
     }
 
@@ -64,7 +75,7 @@ impl Outgoing {
 
     pub(super) fn publish(&mut self, step: u64, message: ClientMessage) {
         if self.queue.len() < MAX_MESSAGES {
-            self.bytes += message.size();
+            self.bytes += size(&message);
             self.queue.push_back(Queued { step, to: None, captured: false, message });
         }
     }
@@ -79,7 +90,7 @@ impl Outgoing {
         let committed = turn.consumer.steps_committed();
         let is_pull = turn.consumer.config().deliver_subject.is_empty();
         while let Some(queued) = self.queue.pop_front_if(|queued| queued.step <= committed) {
-            self.bytes -= queued.message.size();
+            self.bytes -= size(&queued.message);
             if let Some((to, _)) = queued.to.as_ref().filter(|_| queued.captured) {
                 turn.shared.tasks.push(Task::Capture(to.clone(), queued.message.clone()));
             }

@@ -21,11 +21,14 @@ const UNBUDGETED: u64 = 64 << 20;
 pub(super) struct Supply {
     allowed: Allowances,
     has_room: bool,
+    /// Whether each client gets its own credit in place of that room.
+    is_rationed: bool,
 }
 
 impl Supply {
     pub(super) fn of(pace: &Pace, out: &Outbox) -> Self {
-        Self { allowed: pace.allowed, has_room: out.clients.has_room() }
+        let (has_room, is_rationed) = (out.clients.has_room(), out.clients.credits.is_some());
+        Self { allowed: pace.allowed, has_room, is_rationed }
     }
 }
 
@@ -44,7 +47,7 @@ impl ReadBudget {
     /// Whether each consumer reads little, and only when it has nothing left to send.
     pub(super) fn is_scarce(&self, supply: Supply) -> bool {
         self.held > UNBUDGETED
-            || supply.allowed.deliveries.is_some_and(|it| it.used > it.max / 2 || !supply.has_room)
+            || supply.allowed.reads.is_some_and(|it| it.used > it.max / 2 || !supply.has_room)
     }
 
     /// Whether a consumer may keep a message of this size that it cannot send yet.
@@ -92,7 +95,7 @@ impl ReadBudget {
     }
 
     fn has_room(&self, supply: Supply) -> bool {
-        let Some(share) = supply.allowed.deliveries else { return true };
-        supply.has_room && (self.held == 0 || share.used < share.max)
+        let Some(share) = supply.allowed.reads else { return true };
+        (supply.has_room || supply.is_rationed) && (self.held == 0 || share.used < share.max)
     }
 }

@@ -5,6 +5,8 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
+use bytes::Bytes;
+
 use super::acks::Redeliveries;
 use super::read_budget::Supply;
 use super::turn::{Task, Turn};
@@ -52,6 +54,8 @@ pub(super) struct Reader {
     /// No new message is read before this time.
     postponed_until: Option<Time>,
     last_used: Time,
+    /// Whether the last attempt to read lacked its client's credit.
+    pub(super) awaits_credit: bool,
 }
 
 fn size(message: &Message) -> u64 {
@@ -125,6 +129,7 @@ impl Reader {
             retry_at: None,
             postponed_until: None,
             last_used: Time::ZERO,
+            awaits_credit: false,
         }
     }
 
@@ -163,6 +168,15 @@ impl Reader {
     pub(super) fn postpone(&mut self, until: Time) {
         self.postponed_until = Some(until);
         self.drop_messages();
+    }
+
+    /// Frees the queues that have drained.
+    pub(super) fn release_memory(&mut self) {
+        for queue in [&mut self.ahead, &mut self.again] {
+            if queue.is_empty() {
+                *queue = VecDeque::new();
+            }
+        }
     }
 
     fn drop_messages(&mut self) {
@@ -218,12 +232,12 @@ impl Reader {
     }
 
     /// Starts a read if too few messages are buffered for a demand of this many. `is_needed` is whether
-    /// nothing else holds up the next delivery.
+    /// nothing else holds up the next delivery, which goes to `inbox`.
     pub(super) fn read(
         &mut self,
         turn: &mut Turn<'_>,
         due: &Redeliveries,
-        demand: usize,
+        (demand, inbox): (usize, Option<&Bytes>),
         is_needed: bool,
     ) -> Result<(), Exhausted> {
         let Some(index) = turn.source.map(|source| source.index) else { return Ok(()) };
@@ -255,8 +269,16 @@ impl Reader {
             return Ok(());
         };
         let size = u64::from(size);
-        if !turn.shared.reads.admit(supply, turn.id, size, is_needed) {
+        let out = &mut *turn.context.out;
+        let needs_credit =
+            out.clients.credits.is_some() && turn.context.pace.allowed.is_large(size);
+        let creditor = inbox.filter(|_| needs_credit && is_needed);
+        self.awaits_credit = creditor.is_some_and(|inbox| !out.may_send_large(inbox, size));
+        if self.awaits_credit || !turn.shared.reads.admit(supply, turn.id, size, is_needed) {
             return Ok(());
+        }
+        if let Some(inbox) = creditor {
+            out.spend_credit(inbox);
         }
         let max = if scarce { SMALL_READ_BYTES } else { READ_BYTES };
         let bytes = (size * sequences.len() as u64).min(max).max(size);

@@ -197,7 +197,7 @@ impl Dispatcher {
             } else if let Some(message) = reader.peek(index, &self.acks.due, false) {
                 self.takes_over = self.reservations.cover(message) == Cover::Inherited;
             } else {
-                reader.read(turn, &Redeliveries::default(), 1, true)?;
+                reader.read(turn, &Redeliveries::default(), (1, None), true)?;
                 return Err(Stop::Reading);
             }
             if self.takes_over {

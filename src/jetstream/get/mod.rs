@@ -32,6 +32,7 @@ use crate::groups::invariants::check_sum;
 use crate::groups::stream::stream_with_publishes;
 use crate::groups::view::View;
 use crate::ids::{GroupId, Index, LoadId, Sequence};
+use crate::internal::allowances::Share;
 use crate::internal::client_link::NotSent;
 use crate::internal::outbox::Outbox;
 use crate::internal::work::Allowance;
@@ -45,8 +46,6 @@ use crate::wire::{ApiError, ResponseType, StreamConfig};
 
 /// No further read starts while the node's gets are reading this many bytes.
 const MAX_READING: u64 = 8 << 20;
-/// The divisor of the deliveries' part of a memory budget that lowers it.
-const READING_PART: u64 = 4;
 /// Maximum bytes of one read, unless a single message is larger.
 const READ_BYTES: u64 = 1 << 20;
 /// The bytes that a read counts in addition to its messages.
@@ -434,6 +433,14 @@ impl Gets {
         self.start_reads(groups, link);
     }
 
+    /// Gives the large reads another turn, except those that still wait for their credit.
+    pub(super) fn retry_large(&mut self, out: &Outbox) {
+        for get in core::mem::take(&mut self.large) {
+            let waits = out.clients.credits.as_ref().is_some_and(|asked| asked.awaits(&get.reply));
+            if waits { &mut self.large } else { &mut self.ready }.push_back(get);
+        }
+    }
+
     /// Takes the request whose turn it is.
     fn take_next(&mut self, has_room: bool) -> Option<Get> {
         self.large.pop_front_if(|_| has_room).or_else(|| self.ready.pop_front())
@@ -442,7 +449,8 @@ impl Gets {
     /// Starts the reads that the budget and the connection allow.
     pub(super) fn start_reads(&mut self, groups: &mut Groups, link: &mut Link) {
         let allowed = groups.pace.allowed;
-        let max_reading = allowed.deliveries.map_or(MAX_READING, |it| it.max / READING_PART);
+        let max_reading = allowed.reads.map_or(MAX_READING, Share::left);
+        let max_reading = max_reading.min(groups.out.clients.room.unwrap_or(u64::MAX));
         while !link.congested
             && self.reading_bytes < max_reading.clamp(READ_BYTES, MAX_READING)
             && let Some(mut get) = self.take_next(groups.out.clients.has_room())
@@ -481,7 +489,9 @@ impl Gets {
                     self.behind.entry(get.group).or_default().push_front((Index::ZERO, get));
                     continue;
                 }
-                Ok((_, bytes)) if !groups.out.clients.has_room() && allowed.is_large(bytes) => {
+                Ok((_, bytes))
+                    if allowed.is_large(bytes) && !groups.out.may_send_large(&get.reply, bytes) =>
+                {
                     self.large.push_back(get);
                     continue;
                 }
@@ -494,6 +504,7 @@ impl Gets {
             let load = groups
                 .fetch(get.group, Reader::Get, &sequences, READ_BYTES)
                 .unwrap_or(LoadId::ZERO);
+            groups.out.spend_credit(&get.reply);
             get.expiring = None;
             self.reading_bytes += bytes;
             self.reading.insert((get.group, load), (bytes, get));

@@ -64,11 +64,20 @@ struct Queues {
     names: SortedSet<Bytes>,
 }
 
+impl Queues {
+    /// An estimate of the memory of the names.
+    fn bytes(&self) -> u64 {
+        self.names.len() as u64 * 128
+    }
+}
+
 /// A set of subjects with queue groups. An empty name stands for plain subscriptions.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Subscriptions {
     subjects: FilterTree<Queues>,
     count: usize,
+    /// The memory of `subjects`.
+    bytes: u64,
     /// Whether a subscription has found no room.
     incomplete: bool,
 }
@@ -79,7 +88,8 @@ impl Subscriptions {
             self.incomplete = true;
             return;
         }
-        let mut queues = self.subjects.remove(subject).unwrap_or_default();
+        let mut queues = self.subjects.remove_counted(subject, &mut self.bytes).unwrap_or_default();
+        self.bytes -= queues.bytes();
         let tokens = subject.split(|byte| *byte == b'.');
         queues.literals = tokens.filter(|it| !matches!(*it, b"*" | b">")).count() as u32;
         let was_present = match present {
@@ -89,8 +99,13 @@ impl Subscriptions {
         };
         self.count = self.count + usize::from(present) - usize::from(was_present);
         if queues.has_plain || !queues.names.is_empty() {
-            self.subjects.insert(subject, queues);
+            self.bytes += queues.bytes();
+            self.subjects.insert_counted(subject, queues, &mut self.bytes);
         }
+    }
+
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     /// Among those that receive a subject, the most literal tokens, and how many have that number.
@@ -132,6 +147,11 @@ impl Interest {
     pub(crate) fn set(&mut self, subject: &[u8], queue: Bytes, present: bool) {
         self.own.set(subject, queue, present);
         self.version += 1;
+    }
+
+    /// The memory of the subscriptions that no other shard reads.
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.own.bytes
     }
 
     pub(crate) fn share(&mut self, shared: Option<&Arc<Subscriptions>>) {

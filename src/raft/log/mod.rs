@@ -297,6 +297,10 @@ impl Log {
     pub(crate) fn release_memory(&mut self) {
         self.cache = Cache::new(self.cache.max_bytes);
         self.loaded = Cache::new(u64::MAX);
+        self.release_queues();
+    }
+
+    pub(crate) fn release_queues(&mut self) {
         self.writing.shrink_to_fit();
         self.terms.shrink_to_fit();
         self.sizes.shrink_to_fit();

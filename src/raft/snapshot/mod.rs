@@ -243,6 +243,14 @@ impl Snapshots {
         self.current = snapshot;
     }
 
+    /// The current snapshot's data, if that is in memory.
+    pub(super) const fn data_mut(&mut self) -> Option<&mut Bytes> {
+        match &mut self.current {
+            Some(Snapshot { body: Body::InMemory(data), .. }) => Some(data),
+            _ => None,
+        }
+    }
+
     /// The last record that the current snapshot covers.
     pub(super) fn covered(&self) -> Option<Position> {
         self.current.as_ref().map(|snapshot| snapshot.position)

@@ -32,19 +32,28 @@ const fn place(key: u64) -> (u64, u32) {
 
 /// Sorted leaves of words. A leaf has the words from its key up to the next leaf's key.
 #[derive(Debug, Default)]
-pub(super) struct Keys(BTreeMap<u64, Vec<Word>>);
+pub(super) struct Keys {
+    leaves: BTreeMap<u64, Vec<Word>>,
+    words: u64,
+}
 
 impl Keys {
     pub(super) fn into_garbage(self) -> impl Garbage {
-        self.0.into_values().map(drop)
+        self.leaves.into_values().map(drop)
+    }
+
+    /// The memory of the words, and of the room that their leaves have to spare.
+    pub(super) const fn bytes(&self) -> u64 {
+        self.words * (size_of::<Word>() as u64 + 2)
     }
 
     pub(super) fn insert(&mut self, key: u64) {
         let (start, bits) = place(key);
         let word = Word { high: (start >> 32) as u32, low: start as u32, bits };
-        let Some((_, leaf)) = self.0.range_mut(..=start).next_back() else {
+        let Some((_, leaf)) = self.leaves.range_mut(..=start).next_back() else {
             // The first leaf's key is zero from now on, so that it takes all lower words.
-            self.0.insert(0, alloc::vec![word]);
+            self.leaves.insert(0, alloc::vec![word]);
+            self.words += 1;
             return;
         };
         match leaf.binary_search_by_key(&start, |word| word.start()) {
@@ -54,24 +63,26 @@ impl Keys {
                     leaf.reserve_exact(leaf.len().min(GROWTH));
                 }
                 leaf.insert(at, word);
+                self.words += 1;
             }
         }
         if leaf.len() >= LEAF {
             let upper = leaf.split_off(LEAF / 2);
             leaf.shrink_to_fit();
-            self.0.insert(upper[0].start(), upper);
+            self.leaves.insert(upper[0].start(), upper);
         }
     }
 
     pub(super) fn remove(&mut self, key: u64) {
         let (start, bit) = place(key);
-        let Some((&bound, leaf)) = self.0.range_mut(..=start).next_back() else { return };
+        let Some((&bound, leaf)) = self.leaves.range_mut(..=start).next_back() else { return };
         let Ok(at) = leaf.binary_search_by_key(&start, |word| word.start()) else { return };
         leaf[at].bits &= !bit;
         if leaf[at].bits == 0 {
             leaf.remove(at);
+            self.words -= 1;
             if leaf.is_empty() {
-                self.0.remove(&bound);
+                self.leaves.remove(&bound);
             } else if leaf.capacity() > leaf.len() + 2 * GROWTH {
                 leaf.shrink_to_fit();
             }
@@ -81,7 +92,7 @@ impl Keys {
     /// The keys from `first` on, in ascending order.
     pub(super) fn starting_at(&self, first: u64) -> Iter<'_> {
         let (start, bit) = place(first);
-        let leaf = self.0.range(..=start).next_back().map_or(&[][..], |(_, leaf)| leaf);
+        let leaf = self.leaves.range(..=start).next_back().map_or(&[][..], |(_, leaf)| leaf);
         let mut words = &leaf[leaf.partition_point(|word| word.start() < start)..];
         let word = words.first().filter(|word| word.start() == start);
         let bits = word.map_or(0, |word| word.bits & !(bit - 1));
@@ -111,7 +122,7 @@ impl Iterator for Iter<'_> {
             if let Some(word) = self.words.split_off_first() {
                 (self.start, self.bits) = (word.start(), word.bits);
             } else {
-                let later = || self.keys.0.range(self.start + 1..);
+                let later = || self.keys.leaves.range(self.start + 1..);
                 self.words = self.leaves.get_or_insert_with(later).next()?.1;
             }
         }

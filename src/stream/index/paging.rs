@@ -153,6 +153,11 @@ impl StreamIndex {
         self.messages.saturating_sub(self.paging.as_ref().map_or(0, |paging| paging.absent))
     }
 
+    /// The memory of the subjects.
+    pub(crate) fn bytes_of_subjects(&self) -> u64 {
+        self.subjects.bytes()
+    }
+
     /// Whether the index may have pages.
     pub(crate) const fn is_paging(&self) -> bool {
         self.paging.is_some()

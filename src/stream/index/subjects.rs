@@ -12,6 +12,8 @@ use crate::internal::work::{Garbage, Meter};
 
 /// The number of subjects in a page.
 const PAGE: usize = 256;
+/// The bytes that a subject takes in the table of numbers, on average.
+const SLOT: u64 = 9;
 /// The maximum length of a subject in bytes, as in a stream's log.
 pub(super) const MAX_LENGTH: usize = u16::MAX as usize;
 
@@ -28,6 +30,8 @@ pub(super) struct Subjects {
     tokens: Tokens,
     /// The result of the last [`intern`](Self::intern), which the next one often repeats.
     interned: u32,
+    /// The bytes of the texts in the pages.
+    text_bytes: u64,
     pub(super) meter: Meter,
 }
 
@@ -152,6 +156,7 @@ impl Subjects {
             free: Vec::new(),
             tokens: Tokens::new(hasher),
             interned: NONE,
+            text_bytes: 0,
             meter,
         }
     }
@@ -159,6 +164,16 @@ impl Subjects {
     /// The number of subjects that have a message.
     pub(super) fn len(&self) -> usize {
         self.numbers.len()
+    }
+
+    /// The memory of the set. A free number keeps its entry and its slot in the table.
+    pub(super) fn bytes(&self) -> u64 {
+        let lists = self.histories.capacity() * size_of::<(Sequence, u64)>()
+            + (self.free.capacity() + self.free_histories.capacity()) * size_of::<u32>();
+        u64::from(self.end()) * (size_of::<Entry>() as u64 + SLOT)
+            + self.text_bytes
+            + lists as u64
+            + self.tokens.bytes()
     }
 
     /// A number above those of all subjects.
@@ -197,6 +212,7 @@ impl Subjects {
 
     fn insert(&mut self, number: u32, hash: u64, text: &[u8]) {
         self.pages[number as usize / PAGE].put(number as usize % PAGE, text);
+        self.text_bytes += 2 + text.len() as u64;
         self.tokens.insert(text, number);
         let hash_of = |number| self.hasher.hash(text_of(&self.pages, number).unwrap_or_default());
         self.numbers.insert(hash, number, hash_of);
@@ -317,6 +333,7 @@ impl Subjects {
 
     /// Frees the number of a forgotten subject.
     pub(super) fn release(&mut self, number: u32) {
+        self.text_bytes -= text_of(&self.pages, number).map_or(0, |text| 2 + text.len() as u64);
         if let Some(page) = self.pages.get_mut(number as usize / PAGE) {
             page.free(number as usize % PAGE);
             self.free.push(number);

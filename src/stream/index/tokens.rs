@@ -45,6 +45,10 @@ impl Tokens {
         Self { hasher, keys: Keys::default() }
     }
 
+    pub(super) const fn bytes(&self) -> u64 {
+        self.keys.bytes()
+    }
+
     pub(super) fn insert(&mut self, subject: &[u8], number: u32) {
         keys(self.hasher, subject, number).for_each(|key| self.keys.insert(key));
     }

@@ -137,7 +137,9 @@ impl Checks<'_> {
     /// The checks that apply to every message, in a batch or not, regardless of its header fields.
     pub(super) fn check_message(&self, context: &Context<'_>, message: &Published) -> Result<()> {
         let Published { subject, header, payload, origin } = message;
-        self.check_publish(context, (subject, *origin), header.len() as u64 + payload.len() as u64)
+        let length = header.len() as u64 + payload.len() as u64;
+        self.check_publish(context, (subject, *origin), length)?;
+        self.check_memory_with(context, (subject, header), length)
     }
 
     /// Like [`check_message`](Self::check_message), from the length of the header and the payload.

@@ -256,7 +256,8 @@ impl Checks<'_> {
         {
             return Err(ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM);
         }
-        self.check_space(context, length)
+        self.check_space(context, length)?;
+        self.check_memory_with(context, (subject, header), length)
     }
 }
 

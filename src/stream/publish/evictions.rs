@@ -22,7 +22,7 @@ const UNKNOWN: u64 = 1;
 /// The sum of what several messages evict.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Evicted {
-    messages: u64,
+    pub(super) messages: u64,
     pub(super) bytes: u64,
     /// The number of messages in flight, and a lower bound on their sizes.
     in_flight: u64,

@@ -398,6 +398,9 @@ impl Leadership {
 
     pub(in crate::stream) fn release_memory(&mut self) {
         self.pending.shrink_to_fit();
+        if self.subjects.is_empty() {
+            self.subjects = HashTable::new();
+        }
         self.previews.release_memory();
         self.held.release_memory();
     }

@@ -16,6 +16,7 @@ pub(super) mod header;
 pub(super) mod header_edit;
 pub(super) mod inflight;
 pub(super) mod letters;
+mod memory;
 mod pending_removals;
 mod plain;
 pub(super) mod previews;

@@ -36,6 +36,7 @@ impl Publisher<'_> {
             || subject.len() as u64 + length > COMPRESS_ABOVE
             || self.must_hold(context, (0, length))
             || self.checks().check_publish(context, (subject, origin), length).is_err()
+            || self.checks().check_memory(context, subject, length).is_err()
         {
             return false;
         }

@@ -138,6 +138,9 @@ impl Checks<'_> {
             let flights = || parts.iter().map(|part| &part.flight);
             (flights().map(|it| it.bytes).sum(), flights().map(|it| u64::from(it.evicts)).sum())
         };
+        let (added, evicted): (u64, u64) = sum(parts);
+        let growth = within_max_bytes(self.config, self.contents, added.saturating_sub(evicted));
+        self.check_batch_memory(context, (parts.len() as u64, growth))?;
         let (earlier, last) = parts.split_at(parts.len().saturating_sub(1));
         self.check_space_after(context, sum(earlier), sum(last))
     }
@@ -155,8 +158,8 @@ impl Checks<'_> {
         let growth = |added: u64, evicted| {
             within_max_bytes(self.config, self.contents, added.saturating_sub(evicted))
         };
-        if self.contents.quorum_lacks_room
-            || context.pace.disk_full && self.config.storage == StorageType::File
+        let lacks_disk = self.contents.quorum_lacks_room || context.pace.disk_full;
+        if lacks_disk && self.config.storage == StorageType::File
             || !self.replaced.on_node
                 && fills_node(context, self.config.storage, growth(added, evicted))
         {

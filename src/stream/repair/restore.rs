@@ -376,7 +376,7 @@ impl Restore {
             let after = contents.index.last();
             return Err(format!("the store returned an invalid summary after message {after}"));
         }
-        contents.dedupe.expire(turn.context.wall_time().as_timestamp());
+        contents.review_window(turn.context);
         self.read_on(turn, next)
     }
 
@@ -405,7 +405,7 @@ impl Restore {
             }
         }
         // Ids arrive in message order, so the oldest expire first.
-        turn.contents.dedupe.expire(turn.context.wall_time().as_timestamp());
+        turn.contents.review_window(turn.context);
         Ok(())
     }
 

@@ -15,6 +15,7 @@ use core::ops::Bound;
 use super::markers::Markers;
 use crate::ids::Sequence;
 use crate::internal::work::{Exhausted, Garbage};
+use crate::ledger::tree_bytes;
 use crate::stream::duration;
 use crate::stream::index::StreamIndex;
 use crate::stream::publish::header;
@@ -82,6 +83,12 @@ pub(in crate::stream) struct Lifetimes {
 }
 
 impl Lifetimes {
+    /// The memory of the TTLs.
+    pub(in crate::stream) fn bytes(&self) -> u64 {
+        tree_bytes::<(i64, Sequence)>(self.ends.len())
+            + tree_bytes::<Sequence>(self.forever.len() + self.marking.len())
+    }
+
     /// Expires messages after `age` nanoseconds if that is positive, and by their TTL headers if
     /// `allow_ttl` is set.
     pub(in crate::stream) fn new(age: i64, allow_ttl: bool) -> Self {

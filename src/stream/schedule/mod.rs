@@ -32,6 +32,7 @@ use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{LoadId, Sequence};
 use crate::internal::work::Scheduler;
+use crate::ledger::tree_bytes;
 use crate::sorted::{SortedMap, SortedSet};
 use crate::subject;
 use crate::time::{Duration, Time, WallClock};
@@ -151,6 +152,16 @@ impl Schedules {
     /// Creates an empty set, which tracks schedules only if `on`.
     pub(super) fn new(on: bool) -> Self {
         Self { on, ..Self::default() }
+    }
+
+    /// Their memory, with subjects of a usual length.
+    pub(super) fn bytes(&self) -> u64 {
+        const SUBJECT: u64 = 80;
+        let count = self.by_subject.len();
+        tree_bytes::<(Bytes, Schedule)>(count)
+            + tree_bytes::<((i64, Sequence), Bytes)>(count)
+            + count as u64 * SUBJECT
+            + tree_bytes::<Sequence>(self.ended.len())
     }
 
     /// Sets the persisted schedules, which are authoritative for messages up to their `last`.

@@ -132,6 +132,7 @@ impl Schedules {
 impl Stream {
     /// Announces that [`recall_firings`](Self::recall_firings) will get the log of a store with this mark.
     pub(crate) fn expect_log(&mut self, mark: Option<StoreMark>) {
+        self.contents.window.expect_log(mark);
         let mark = mark.filter(|_| self.contents.schedules.persisted.is_some());
         self.contents.schedules.recall.applied = mark.map(|it| (it.applied, it.entries));
     }

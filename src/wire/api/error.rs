@@ -40,6 +40,15 @@ pub struct ApiError {
 }
 
 impl ApiError {
+    /// The refusal of a publish for which a part of the memory budget has no room.
+    pub(crate) fn out_of_memory(part: crate::ledger::Part) -> Self {
+        let error = Self::INSUFFICIENT_RESOURCES;
+        let (text, part) = (&error.description, part.name());
+        let text =
+            alloc::format!("{text}: the memory budget (max_memory) has no room for more {part}");
+        Self { description: text.into(), ..error }
+    }
+
     /// Creates an error with a fixed description.
     pub const fn new(code: i64, err_code: u16, description: &'static str) -> Self {
         Self { code, err_code, description: Cow::Borrowed(description) }

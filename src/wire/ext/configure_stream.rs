@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
+use super::message_ids::MessageIds;
 use crate::ids::{Index, Sequence};
 use crate::limits::Limits;
 use crate::wire::api::stream_config::StreamConfig;
@@ -139,14 +140,25 @@ impl ConfigureStream {
     }
 
     /// Splits a snapshot into its leading configuration entry, if any, and the stream state. Makes
-    /// one pass over the entry and does not allocate.
+    /// one pass over the entry and does not allocate. It leaves out the message ids between them.
     pub fn split(snapshot: &Bytes) -> (Option<Bytes>, Bytes) {
+        let end = Self::length_in(snapshot);
+        let state = snapshot.slice(end + MessageIds::length_in(&snapshot[end..])..);
+        ((end > 0).then(|| snapshot.slice(..end)), state)
+    }
+
+    /// The message ids of a snapshot.
+    pub(crate) fn message_ids(snapshot: &[u8]) -> Option<MessageIds<'_>> {
+        MessageIds::decode(&snapshot[Self::length_in(snapshot)..])
+    }
+
+    /// The length of the entry at the start of a snapshot; zero if there is none.
+    fn length_in(snapshot: &[u8]) -> usize {
         if snapshot.first() != Some(&OP) {
-            return (None, snapshot.clone());
+            return 0;
         }
         let end = snapshot.iter().position(|byte| *byte == b'\n');
-        let end = end.map_or(snapshot.len(), |newline| newline + 1);
-        (Some(snapshot.slice(..end)), snapshot.slice(end..))
+        end.map_or(snapshot.len(), |newline| newline + 1)
     }
 }
 

@@ -5,6 +5,7 @@ pub(super) mod comparison;
 pub(super) mod configure_stream;
 pub mod control;
 mod envelope;
+pub(super) mod message_ids;
 pub(super) mod range_digest;
 pub(super) mod record_request;
 pub mod resend;

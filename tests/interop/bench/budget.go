@@ -22,7 +22,8 @@ func init() {
 	}
 }
 
-// budget loads 100 streams in files and ten buckets in memory, beside a subscriber that reads slowly. One
+// budget loads 100 streams in files and ten buckets in memory, beside a subscriber that reads slowly and
+// the work of keepState. Every message has an id. One
 // server is down for the second quarter of the time, and then catches up.
 func budget(c *cluster, size int) []float64 {
 	const streams, buckets, keys = 100, 10, 100
@@ -63,13 +64,14 @@ func budget(c *cluster, size int) []float64 {
 			jetstream.WithPublishAsyncErrHandler(func(jetstream.JetStream, *nats.Msg, error) { acknowledged.Add(-1) })))
 		group.Go(func() {
 			for number := 0; ctx.Err() == nil; number++ {
-				if _, err := js.PublishAsync(subject(number), payload(number, size)); err == nil {
+				if _, err := js.PublishAsync(subject(number), payload(number, size), jetstream.WithMsgID(fmt.Sprint(n.name, number))); err == nil {
 					acknowledged.Add(1)
 				}
 			}
 			acknowledged.Add(-int64(js.PublishAsyncPending()))
 		})
 	}
+	keepState(ctx, c, &group, buckets)
 	group.Go(func() { readSlowly(ctx, c.nodes[0].url) })
 
 	peakMiB := func(n *node) float64 { return n.counter("status", "VmHWM") / 1024 }
@@ -83,6 +85,53 @@ func budget(c *cluster, size int) []float64 {
 	c.await(last.name+" has caught up", last.isHealthy)
 	log.Printf("peaks: %.0f, %.0f and %.0f MiB", peakMiB(c.nodes[0]), peakMiB(c.nodes[1]), max(before, peakMiB(last)))
 	return []float64{max(before, c.highest(peakMiB)), float64(acknowledged.Load()) / lasts.Seconds()}
+}
+
+// keepState adds what a server must remember. A bucket of 5,000 keys has 300 watchers, and one of those is
+// replaced ten times a second. Each bucket in memory has a watcher, too. Twenty thousand schedules wait, and
+// are replaced in turn. A hundred of them fire every second.
+func keepState(ctx context.Context, c *cluster, group *sync.WaitGroup, buckets int) {
+	const keys, watchers, schedules = 5000, 300, 20_000
+	settings := must(c.js.CreateKeyValue(c.ctx, jetstream.KeyValueConfig{Bucket: "settings", Replicas: 3}))
+	rate(keys, 16, func(number int) { must(settings.Put(c.ctx, fmt.Sprint("key.", number), payload(number, 32))) })
+	must(c.js.CreateStream(c.ctx, jetstream.StreamConfig{Name: "T", Subjects: []string{"T.>"}, Replicas: 3, AllowMsgSchedules: true, MaxMsgsPerSubject: 1}))
+	watch := func(bucket jetstream.KeyValue) jetstream.KeyWatcher {
+		watcher, err := bucket.WatchAll(ctx)
+		if err != nil {
+			return nil
+		}
+		group.Go(func() {
+			for range watcher.Updates() {
+			}
+		})
+		return watcher
+	}
+	for number := range buckets {
+		watch(must(c.js.KeyValue(c.ctx, fmt.Sprint("B", number))))
+	}
+	group.Go(func() {
+		var running [watchers]jetstream.KeyWatcher
+		for number := 0; ctx.Err() == nil; number++ {
+			if old := running[number%watchers]; old != nil {
+				_ = old.Stop()
+			}
+			running[number%watchers] = watch(settings)
+			time.Sleep(100 * time.Millisecond)
+		}
+	})
+	group.Go(func() {
+		for number := 0; ctx.Err() == nil; number++ {
+			message := nats.NewMsg(fmt.Sprint("T.schedule.", number%schedules))
+			message.Header.Set("Nats-Schedule", "@every 1h")
+			if number%schedules < 100 {
+				message.Header.Set("Nats-Schedule", "@every 1s")
+			}
+			message.Header.Set("Nats-Schedule-Target", fmt.Sprint("T.due.", number%schedules))
+			// The server that is down makes some fail.
+			_, _ = c.js.PublishMsgAsync(message)
+			time.Sleep(time.Millisecond)
+		}
+	})
 }
 
 // readSlowly subscribes to all streams' subjects, and connects again whenever the server gives up on it.

@@ -1,5 +1,8 @@
 //! Senders slow down before the router's memory runs out.
 
+use jetwake::ids::ByteCount;
+use jetwake::ledger::Part;
+
 use super::*;
 
 #[test]
@@ -17,13 +20,80 @@ fn with_budget(routers: usize, mib: usize) -> Mesh {
 }
 
 #[test]
-fn only_output_counts_towards_the_budgets_mark_for_pauses() {
+fn output_may_take_half_of_the_free_memory_before_its_publishers_pause() {
+    for (of_node, allowed) in [(0, 15), (20 << 20, 5)] {
+        let mut mesh = with_budget(1, 32);
+        mesh.perform(0, &ClientCommand::Holds(Part::Messages, ByteCount::new(of_node)));
+        let [_, publisher] = ["SUB a 1|", ""].map(|first| mesh.client(0, first));
+        let is_taken =
+            |_: &u32| !mesh.routers[0].receive(NOW, publisher.1, megabyte("a").as_bytes());
+        assert_eq!((0..99).take_while(is_taken).count(), allowed);
+    }
+}
+
+#[test]
+fn the_client_that_holds_most_is_closed_last_and_told_why() {
+    for is_writing in [false, true] {
+        let mut mesh = with_budget(1, 32);
+        let [large, small, publisher] =
+            ["SUB a 1|", "SUB b 1|", ""].map(|first| mesh.client(0, first));
+        mesh.say(publisher, &(megabyte("b") + &megabyte("a").repeat(5)));
+        let taken =
+            if is_writing { mesh.routers[0].take_chunks(large.1) } else { Default::default() };
+        let mut count = 5;
+        while mesh.closed(large).is_none() {
+            mesh.say(publisher, &megabyte("a"));
+            count += 1;
+        }
+        assert_eq!((count, mesh.closed(small)), (29, None));
+        let output = String::from_utf8(Vec::from(taken).concat()).unwrap().replace("\r\n", "|")
+            + &mesh.read(large);
+        let whole = format!("MSG a 1 1000000|{}|", "x".repeat(1_000_000));
+        let error = "-ERR 'Slow Consumer (the memory budget, max_memory, is used up)'|";
+        assert_eq!(output.trim_start_matches(&whole), error);
+        assert!(output.len() < 3_000_000);
+    }
+}
+
+#[test]
+fn a_full_server_refuses_subscriptions_and_clients_beyond_their_floors_and_closes_none() {
     let mut mesh = with_budget(1, 32);
-    let all: String = (0..3000).map(|sid| format!("SUB a.{sid} {sid}|")).collect();
-    let [_, publisher] = [&all, ""].map(|first| mesh.client(0, first));
-    let pauses =
-        [(); 3].map(|()| mesh.routers[0].receive(NOW, publisher.1, megabyte("a.1").as_bytes()));
-    assert_eq!(pauses, [false, false, true]);
+    mesh.perform(0, &ClientCommand::Holds(Part::Messages, ByteCount::new(24 << 20)));
+    let client = mesh.client(0, "");
+    let mut responses = (0..9999).map(|sid| mesh.say(client, &format!("SUB a.{sid} {sid}|")));
+    let (count, error) = responses.by_ref().enumerate().find(|(_, text)| !text.is_empty()).unwrap();
+    assert!(
+        count > 1000
+            && error.starts_with("-ERR 'maximum subscriptions exceeded: the memory budget"),
+        "{count}: {error}"
+    );
+    mesh.client(0, "SUB inbox 1|");
+    let mut accepted =
+        (0..999).map(|_| (0, mesh.routers[0].accept(NOW, None, String::new()))).collect::<Vec<_>>();
+    accepted.retain(|client| mesh.closed(*client).is_none());
+    assert_eq!((accepted.len(), mesh.closed(client)), (254, None));
+}
+
+#[test]
+fn the_node_hears_what_the_router_holds() {
+    let mut mesh = with_budget(1, 32);
+    mesh.node_subscribes(0, "s", "");
+    let [reader, _] = ["SUB a 1|", &megabyte("a")].map(|first| mesh.client(0, first));
+    let output = |mesh: &mut Mesh| {
+        let events = std::iter::from_fn(|| mesh.routers[0].node_event(0));
+        events
+            .filter_map(|event| {
+                if let ClientEvent::Holds(Part::Output, bytes) = event {
+                    Some(bytes.get() / 1000)
+                } else {
+                    None
+                }
+            })
+            .last()
+    };
+    assert_eq!(output(&mut mesh), Some(1000));
+    mesh.take(reader);
+    assert_eq!(output(&mut mesh), Some(0));
 }
 
 fn is_read(mesh: &Mesh, (at, id): At) -> bool {
@@ -32,7 +102,7 @@ fn is_read(mesh: &Mesh, (at, id): At) -> bool {
 
 #[test]
 fn the_queues_towards_another_node_follow_the_budget() {
-    let mut mesh = with_budget(2, 128);
+    let mut mesh = with_budget(2, 16);
     mesh.node_subscribes(1, "a", "");
     let [inbound, outbound] = mesh.routes.remove(0);
     let publish = format!("PUB a 100000|{}|", "x".repeat(100_000));
@@ -42,21 +112,21 @@ fn the_queues_towards_another_node_follow_the_budget() {
             let client = mesh.client(0, &publish);
             is_read(&mesh, client)
         };
-        assert_eq!((0..99).take_while(is_free).count(), 52, "1 MiB, and an excess of 4 MiB");
+        assert_eq!((0..99).take_while(is_free).count(), 83, "7 MiB, and an excess of 1 MiB");
         let frames = mesh.take(outbound);
         mesh.routers[1].receive(NOW, inbound.1, &frames);
         rounds += 1;
     }
-    assert_eq!(rounds, 2);
+    assert_eq!(rounds, 1);
     // A change of the marks must not leave anyone stalled.
     let identity = mesh.routers[1].identity().clone();
     mesh.routers[1].reconfigure(identity, Limits::default());
-    assert_eq!((mesh.node_messages(1).len(), is_read(&mesh, inbound)), (106, true));
+    assert_eq!((mesh.node_messages(1).len(), is_read(&mesh, inbound)), (84, true));
 }
 
 #[test]
 fn a_few_gets_pass_the_messages_of_other_connections() {
-    let mut mesh = with_budget(1, 32);
+    let mut mesh = with_budget(1, 2);
     mesh.node_subscribes(0, ">", "");
     let get = |reply| format!("PUB $JS.API.STREAM.MSG.GET.S {reply} 0||");
     let writer = mesh.client(0, &(megabyte("a") + &get("own")));
@@ -77,7 +147,7 @@ fn many_large_messages_take_turns_until_the_node_has_room() {
     mesh.node_subscribes(0, "a", "");
     let input = megabyte("a").repeat(2);
     let mut clients = [(); 30].map(|()| (mesh.client(0, ""), input.as_bytes().chunks(60_000)));
-    for _ in 0..30 {
+    for count in [9; 6].into_iter().chain([6]) {
         for _ in 0..99 {
             for (client, rest) in &mut clients {
                 if is_read(&mesh, *client)
@@ -89,7 +159,7 @@ fn many_large_messages_take_turns_until_the_node_has_room() {
         }
         assert_eq!(
             (mesh.routers[0].counters().slow_consumers, mesh.node_messages(0).len()),
-            (0, 2)
+            (0, count)
         );
     }
 }
@@ -139,44 +209,97 @@ fn subscribers_that_fall_behind_share_one_limit() {
     assert_eq!(many.map(|it| mesh.closed(it)), [None; 50]);
 }
 
-/// The rooms that each node has got since the last call.
-fn rooms(mesh: &mut Mesh) -> [Vec<u64>; 2] {
+/// What a node has heard about its output since the last call.
+fn heard(mesh: &mut Mesh, at: usize) -> Vec<String> {
     mesh.settle();
-    [0, 1].map(|at| {
-        let events = std::iter::from_fn(|| mesh.routers[at].node_event(0));
-        let room = |it| if let ClientEvent::Room(bytes) = it { Some(bytes.get()) } else { None };
-        events.filter_map(room).collect()
-    })
+    let events = std::iter::from_fn(|| mesh.routers[at].node_event(0));
+    let describe = |event| match event {
+        ClientEvent::Room(_) => Some("room".into()),
+        ClientEvent::Rationed => Some("rationed".into()),
+        ClientEvent::Credit(inbox) => String::from_utf8(inbox.into()).ok(),
+        _ => None,
+    };
+    events.filter_map(describe).collect()
+}
+
+fn deliver(mesh: &mut Mesh, inbox: &str) {
+    let message = ClientMessage { payload: vec![0; 1_000_000].into(), ..message(inbox.as_bytes()) };
+    mesh.perform(1, &ClientCommand::Publish(message));
+}
+
+fn ask(mesh: &mut Mesh, at: usize, inbox: &'static str) {
+    mesh.perform(at, &ClientCommand::AskForCredit(inbox.into(), ByteCount::new(1_000_000)));
+}
+
+/// Two servers. The first has eight clients that each have a megabyte unwritten, which fills its half of
+/// the free memory.
+fn rationed() -> (Mesh, [At; 8]) {
+    let mut mesh = with_budget(2, 16);
+    for at in 0..2 {
+        mesh.node_subscribes(at, "a", "");
+        assert_eq!(heard(&mut mesh, at), ["room"]);
+    }
+    let clients = std::array::from_fn(|number| mesh.client(0, &format!("SUB in.{number} 1|")));
+    for number in 0..clients.len() {
+        mesh.perform(1, &ClientCommand::RoomUsed);
+        assert_eq!(heard(&mut mesh, 1), ["room"]);
+        deliver(&mut mesh, &format!("in.{number}"));
+    }
+    assert_eq!([0, 1].map(|at| heard(&mut mesh, at)), [["rationed"], ["rationed"]]);
+    (mesh, clients)
 }
 
 #[test]
-fn no_node_has_room_while_the_clients_of_one_hold_too_much_of_its_output() {
-    const ROOM: u64 = 256 << 10;
-    for ending in ["a client reads", "a client leaves", "the route closes"] {
-        let mut mesh = with_budget(2, 16);
-        (0..2).for_each(|at| mesh.node_subscribes(at, "a", ""));
-        assert_eq!(rooms(&mut mesh), [[ROOM], [ROOM]]);
-        let clients = [0, 1, 2, 3, 4].map(|it| mesh.client(0, &format!("SUB in.{it} 1|")));
-        for it in 0..clients.len() {
-            mesh.perform(1, &ClientCommand::RoomUsed);
-            assert_eq!(rooms(&mut mesh), [vec![], vec![ROOM]]);
-            let payload = vec![0; 1_000_000].into();
-            let message = ClientMessage { payload, ..message(format!("in.{it}").as_bytes()) };
-            mesh.perform(1, &ClientCommand::Publish(message));
-        }
-        assert_eq!(rooms(&mut mesh), [[0], [0]]);
-        mesh.perform(1, &ClientCommand::RoomUsed);
-        assert!(!rooms(&mut mesh)[1].contains(&ROOM));
+fn a_full_server_keeps_another_waiting_only_while_it_is_full_and_heard() {
+    for ending in ["the clients read", "the clients leave", "the route closes", "the server hangs"]
+    {
+        let (mut mesh, clients) = rationed();
+        mesh.client(1, "SUB own 1|");
+        ["in.7", "own", "nobody"].into_iter().for_each(|inbox| ask(&mut mesh, 1, inbox));
+        assert_eq!(heard(&mut mesh, 1), ["own", "nobody"]);
         match ending {
-            "a client reads" => drop(mesh.take(clients[0])),
-            "a client leaves" => drop(mesh.routers[0].remove(clients[0].1)),
-            _ => {
+            "the clients read" => clients[..3].iter().for_each(|client| drop(mesh.take(*client))),
+            "the clients leave" => {
+                clients[..3].iter().for_each(|client| drop(mesh.routers[0].remove(client.1)))
+            }
+            "the route closes" => {
                 for (at, id) in mesh.routes.remove(0) {
                     mesh.routers[at].remove(id);
                 }
             }
+            _ => {
+                mesh.routes.clear();
+                (1..=2)
+                    .for_each(|second| mesh.routers[1].expire(NOW + Duration::from_secs(second)));
+            }
         }
-        let local = if ending == "the route closes" { vec![] } else { vec![ROOM] };
-        assert_eq!(rooms(&mut mesh), [local, vec![ROOM]], "{ending}");
+        assert_eq!(heard(&mut mesh, 1), ["room", "in.7"], "{ending}");
     }
+}
+
+#[test]
+fn slow_clients_take_turns_and_leave_the_last_room_to_the_others() {
+    let (mut mesh, clients) = rationed();
+    let later = NOW + Duration::from_secs(1);
+    let read_slowly = |mesh: &mut Mesh, number: usize| {
+        mesh.routers[0].expire(later);
+        mesh.take(clients[number]);
+    };
+    ["in.1", "in.0", "in.2"].into_iter().for_each(|inbox| ask(&mut mesh, 0, inbox));
+    read_slowly(&mut mesh, 0);
+    assert_eq!(heard(&mut mesh, 0), [""; 0]);
+
+    let fast = mesh.client(0, "SUB fast 1|");
+    for _ in 0..20 {
+        ask(&mut mesh, 1, "fast");
+        assert_eq!(heard(&mut mesh, 1), ["fast"]);
+        deliver(&mut mesh, "fast");
+        mesh.take(fast);
+    }
+    assert_eq!(heard(&mut mesh, 0), [""; 0]);
+
+    read_slowly(&mut mesh, 1);
+    assert_eq!(heard(&mut mesh, 0), ["in.1"]);
+    read_slowly(&mut mesh, 2);
+    assert_eq!(heard(&mut mesh, 0), ["room", "in.0"]);
 }

@@ -47,7 +47,10 @@ fn jetstream_pauses_before_its_readers_exhaust_the_clients_memory() {
 fn only_core_output_counts_against_the_total_of_pending_bytes() {
     let limits =
         Limits { max_client_memory: 5_500_000, max_total_pending: 1_500_000, ..Limits::default() };
-    let input = |mesh: &mut Mesh| _ = mesh.client(0, &megabyte("b")[..999_999]);
+    let input = |mesh: &mut Mesh| {
+        let client = mesh.client(0, "");
+        mesh.say(client, &megabyte("b")[..999_999]);
+    };
     let delivery = |mesh: &mut Mesh| {
         let large = ClientMessage { payload: vec![b'x'; 1_000_000].into(), ..message(b"a") };
         mesh.perform(0, &ClientCommand::Publish(large));

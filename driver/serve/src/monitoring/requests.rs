@@ -68,7 +68,10 @@ impl Monitoring {
     }
 
     async fn answer(&self, request: &Request) {
+        let server = || self.shared.route(|router| router.describe_server());
+        let jsz = self.inspector.answer_jsz(&request.subject, &request.payload, server).await;
         let payload = match &*request.subject {
+            _ if jsz.is_some() => jsz.map(String::into_bytes),
             REPORT => Some(self.inspector.report().await),
             IMPORT => {
                 let answer = self.shared.import.borrow().clone();

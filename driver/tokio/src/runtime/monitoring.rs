@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use jetwake::ids::ByteCount;
+use jetwake::ledger::Part;
 use jetwake::{Answer, Event, GroupId, Request, Time};
 
 use super::requests::Publish;
@@ -36,6 +38,11 @@ impl<S: Storage> Runtime<S> {
     }
 
     pub(super) fn answer_probe(&mut self, (purpose, reply): Probe) {
+        let bytes = self.monitor.as_ref().map_or(0, |monitor| monitor.answer_bytes());
+        if std::mem::replace(&mut self.answer_bytes, bytes) != bytes {
+            self.handle(self.clock.now(), Event::Holds(Part::Monitoring, ByteCount::new(bytes)));
+            self.perform(self.clock.now());
+        }
         let Some(monitor) = self.monitor.as_ref().filter(|_| !reply.is_closed()) else { return };
         let (now, infos) = (self.clock.now(), Arc::new(Infos::default()));
         let mut sample =

@@ -10,6 +10,7 @@ use super::consumer_check::{self, ConsumerBounds, filters_collide};
 use crate::cluster::assignments::StreamKey;
 use crate::cluster::configs::filters;
 use crate::cluster::consumer_group::{create_group_for_consumer, replicas, token};
+use crate::cluster::headroom::Headroom;
 use crate::cluster::inflight::Foresight;
 use crate::cluster::levels::{keep_consumer_level, note_consumer_level};
 use crate::cluster::placement::preferred;
@@ -227,6 +228,11 @@ fn unused_name(key: &StreamKey, grounds: Grounds<'_>, random: &mut Random) -> St
 }
 
 fn check_assets(group: &RaftGroup, grounds: Grounds<'_>) -> Result<(), ApiError> {
+    let mut rooms =
+        group.peers.iter().filter_map(|peer| Headroom::reported_by(grounds.servers.get(peer)?));
+    if rooms.any(|room| !room.takes_consumers) {
+        return Err(super::quotas::over_budget());
+    }
     let max = grounds.most_replicated_assets;
     let full = |peer: &PeerId| {
         let resources = grounds.servers.get(peer).and_then(|server| server.resources);

@@ -9,8 +9,12 @@ use alloc::format;
 use super::stream_check::{DEFAULT_DUPLICATE_WINDOW, ensure};
 use super::stream_request::{Grounds, StreamRequest};
 use crate::cluster::assignments::StreamKey;
+use crate::cluster::headroom::Headroom;
 use crate::cluster::inflight::Foresight;
+use crate::cluster::placement::OVER_BUDGET;
+use crate::ids::PeerId;
 use crate::options::{AccountQuota, Quotas};
+use crate::stream::costs::reservation;
 use crate::stream::duration::of_nanos;
 use crate::wire::{ApiError, StorageType, StreamAssignment, StreamConfig};
 
@@ -74,9 +78,10 @@ pub(super) fn check_account(
 pub(super) fn check_servers(
     key: &StreamKey,
     updated: &StreamAssignment,
-    Grounds { foresight, servers, .. }: Grounds<'_>,
+    grounds @ Grounds { foresight, servers, .. }: Grounds<'_>,
 ) -> Result<(), ApiError> {
     let (config, storage) = (&updated.config, updated.config.storage);
+    check_budgets(key, config, updated.group.staying(config.num_replicas), grounds)?;
     if foresight.stream(key).is_none_or(|before| max_bytes(config) <= max_bytes(&before.config)) {
         return Ok(());
     }
@@ -89,6 +94,35 @@ pub(super) fn check_servers(
             .fold(max_bytes(config), |sum, it| sum.saturating_add(max_bytes(&it.config)));
         if reserved > capacity {
             return Err(exhausted(storage));
+        }
+    }
+    Ok(())
+}
+
+/// The error for a stream or consumer that a server's memory budget has no room for.
+pub(super) fn over_budget() -> ApiError {
+    let error = ApiError::MEMORY_RESOURCES_EXCEEDED;
+    ApiError { description: alloc::format!("{}: {OVER_BUDGET}", error.description).into(), ..error }
+}
+
+/// Checks that the memory budgets of a stream's servers can reserve what it needs beyond today. The
+/// servers' reports do not yet show the streams that are being created.
+pub(super) fn check_budgets(
+    key: &StreamKey,
+    config: &StreamConfig,
+    peers: &[PeerId],
+    Grounds { foresight, servers, .. }: Grounds<'_>,
+) -> Result<(), ApiError> {
+    let before = foresight.stream(key).map_or(0, |stream| reservation(&stream.config));
+    let needed = reservation(config).saturating_sub(before);
+    for peer in peers.iter().filter(|_| needed > 0) {
+        let Some(room) = servers.get(peer).and_then(Headroom::reported_by) else { continue };
+        let hosted =
+            foresight.streams(&key.account).filter(|other| other.group.peers.contains(peer));
+        let reserved =
+            hosted.map(|other| reservation(&other.config)).fold(needed, u64::saturating_add);
+        if needed > room.messages || reserved > room.max_reserved {
+            return Err(over_budget());
         }
     }
     Ok(())

@@ -10,11 +10,13 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::origin_check::check_against_origins;
+use super::quotas::{check_budgets, over_budget};
 use super::stream_check;
 use crate::cluster::assignments::StreamKey;
 use crate::cluster::consumer_group::group_name;
 use crate::cluster::inflight::Foresight;
 use crate::cluster::levels::{keep_stream_level, note_stream_level};
+use crate::cluster::placement::OVER_BUDGET;
 use crate::cluster::placement::{Field, Wanted, preferred, select_peers};
 use crate::cluster::servers::Servers;
 use crate::ids::PeerId;
@@ -112,6 +114,7 @@ pub fn create(
         Some(same) => (same.group.clone(), same.sync.clone(), same.created),
         None => {
             let group = create_group(&config, request.client.as_ref(), grounds, random)?;
+            check_budgets(&request.key, &config, &group.peers, grounds)?;
             (group, String::new(), grounds.now)
         }
     };
@@ -136,6 +139,7 @@ pub(super) fn placement_error(
     move |error| match storage {
         _ if !is_single || !error.is(&ApiError::CLUSTER_NO_PEERS) => error,
         _ if replicas > 1 => ApiError::STREAM_REPLICAS_NOT_SUPPORTED,
+        _ if error.description.contains(OVER_BUDGET) => over_budget(),
         _ if !error.description.contains("insufficient storage") => error,
         StorageType::File => ApiError::STORAGE_RESOURCES_EXCEEDED,
         StorageType::Memory => ApiError::MEMORY_RESOURCES_EXCEEDED,

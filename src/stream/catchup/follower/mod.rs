@@ -484,6 +484,7 @@ impl Follower {
         let last = sequence == self.state.last
             && turn.context.stored.node < turn.context.limits.stored_bytes.get();
         NoSpace::check(turn.context, if last { 1 } else { size.into() })?;
+        NoSpace::check_budget(turn.context, turn.contents)?;
         Ok(NoSpace::check_capacity(turn.context, turn.contents.retention.storage, 0)?)
     }
 
@@ -671,7 +672,7 @@ impl Received {
         let block = core::mem::take(&mut self.block).freeze();
         let places = core::mem::take(&mut self.places);
         let bytes = block.len() as u64;
-        turn.contents.dedupe.expire(turn.context.wall_time().as_timestamp());
+        turn.contents.review_window(turn.context);
         turn.contents.put(turn.context.out, StoreChange::Messages { block, places }, bytes);
     }
 

@@ -86,7 +86,9 @@ impl Revision {
     pub(crate) const KEPT_KEYS: Self = Self(3);
     /// Consumer operation 241, the trail in a consumer's snapshot, and the cut of a mirror.
     pub(crate) const TRAILS: Self = Self(4);
-    pub(crate) const CURRENT: Self = Self::TRAILS;
+    /// The message ids in a stream's snapshot.
+    pub(crate) const MESSAGE_IDS: Self = Self(5);
+    pub(crate) const CURRENT: Self = Self::MESSAGE_IDS;
 }
 
 impl Vitals {

@@ -83,6 +83,8 @@ struct Host {
     /// Whether an operator is about to stop the process.
     is_lame: bool,
     is_sharded: bool,
+    /// The memory of the running process, which its node and its router share.
+    budget: Option<u64>,
     room: Room,
     /// The lag of the wall clock relative to the monotonic clock of the running process.
     behind: Duration,
@@ -114,6 +116,10 @@ pub(super) enum Step {
 }
 
 impl Driver {
+    pub(super) fn budget_of(&self, machine: Machine) -> Option<u64> {
+        self.hosts[machine.0].budget
+    }
+
     /// Draws the options of a run, and adjusts its limits.
     pub(crate) fn draw(setup: &mut Setup, engine: Option<StartEngine>, mut dice: Dice) -> Self {
         let (mut options, mut self_managed) = (Options::recommended(), true);
@@ -282,7 +288,7 @@ impl Cluster {
         // The messages are small, and so is a budget that makes memory short.
         let budget =
             driver.memory_dice.chance(SMALL_BUDGETS).then(|| 4096 << driver.memory_dice.below(8));
-        setup.memory_budget = budget.map(ByteCount::new);
+        (setup.memory_budget, host.budget) = (budget.map(ByteCount::new), budget);
         self.coverage.add("starts with a memory budget", budget.is_some().into());
         host.is_sharded = setup.sharding.count > 1;
         self.coverage.add("starts with several shards", host.is_sharded.into());

@@ -206,7 +206,8 @@ impl Cluster {
             }
             Step::Connect { machine, .. } => {
                 server.connect(now, machine);
-                server.routers.iter_mut().for_each(|routers| routers.start(machine));
+                let budget = self.driver.as_ref().and_then(|driver| driver.budget_of(machine));
+                server.routers.iter_mut().for_each(|routers| routers.start(machine, budget));
                 let can_hold = server.routers.is_some();
                 self.log(machine, None, |_| Kind::Reported("connects to the NATS server".into()));
                 if can_hold {

@@ -87,10 +87,11 @@ impl Routers {
         Self { dice, routers, ends, generations: 0, cut_until, clients, sent, received, errors }
     }
 
-    pub(crate) fn start(&mut self, machine: Machine) {
+    pub(crate) fn start(&mut self, machine: Machine, memory_budget: Option<u64>) {
         // The clients answer no pings, and the faults decide when a route ends.
         let mut limits = Limits::default();
         (limits.ping_interval, limits.route_silence) = (NEVER, NEVER);
+        limits.memory_budget = memory_budget.map(|bytes| bytes as usize);
         self.routers.insert(machine, Router::new(Identity::default(), limits, self.dice.bits()));
     }
 
@@ -250,6 +251,9 @@ impl Routers {
                         .extend((!input.is_empty()).then(|| input.escape_ascii().to_string()));
                 }
             }
+            // Written output ends congestions, and makes room.
+            events
+                .extend(std::iter::from_fn(|| router.node_event(0)).map(|event| (machine, event)));
         }
         events
     }

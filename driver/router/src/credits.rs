@@ -1,0 +1,227 @@
+//! Gives the clients turns at large messages while JetStream's output is [rationed](crate::rooms).
+//!
+//! The node asks for each such message, and the client's own server responds. A client gets a credit once
+//! it has taken its last message, and the deliveries have room. The last of that room is kept for the
+//! clients that read fast, so the slow ones wait only for each other.
+//!
+//! Invariant: every request gets a response. One for a client that is gone, or for a server that is
+//! silent or no longer full, gets it at once.
+
+use std::collections::VecDeque;
+use std::mem::take;
+use std::time::Duration;
+
+use bytes::Bytes;
+use jetwake::Time;
+use jetwake::event::ClientEvent;
+use jetwake::ledger::{Ledger, Part, Stage};
+use jetwake::sorted::{SortedMap, SortedSet};
+use slab::Slab;
+
+use crate::Router;
+use crate::accounts::Space;
+use crate::connection::{Connection, ConnectionId};
+use crate::frame::Frame;
+
+/// The time within which a fast client takes a large message.
+const FAST: Duration = Duration::from_millis(250);
+/// The time after which a credit whose message has not come is void.
+const VALIDITY: Duration = Duration::from_millis(500);
+/// Maximum waiting requests of all nodes. A further one is granted at once.
+const MAX_WAITING: usize = 1 << 16;
+
+/// The way in which a client has taken its last large message.
+#[derive(Clone, Copy, Debug, Default)]
+enum Speed {
+    Fast,
+    #[default]
+    Unknown,
+    Slow,
+}
+
+/// One client's reading of JetStream's output.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Reading {
+    speed: Speed,
+    /// The time since which it has a large message unwritten.
+    since: Option<Time>,
+}
+
+#[derive(Debug)]
+struct Ask {
+    space: Space,
+    inbox: Bytes,
+    bytes: u64,
+    /// The route to the node that asks, unless that is the local one.
+    route: Option<ConnectionId>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Credits {
+    /// The local clients that wait, in the order of their turns, and the requests for each.
+    line: VecDeque<ConnectionId>,
+    asks: SortedMap<ConnectionId, VecDeque<Ask>>,
+    waiting: usize,
+    /// The credits whose messages have not come: their bytes, and the end of their validity.
+    granted: SortedMap<ConnectionId, (u64, Time)>,
+    /// The local node's requests that wait at another server.
+    forwarded: SortedSet<(ConnectionId, Space, Bytes)>,
+    /// The requests to respond to.
+    ready: VecDeque<Ask>,
+    is_due: bool,
+}
+
+impl Credits {
+    /// Notes that a waiting client may be able to go on.
+    pub(crate) fn hasten(&mut self) {
+        self.is_due = !self.line.is_empty();
+    }
+
+    /// Follows a change of a client's unwritten output.
+    #[inline]
+    pub(crate) fn follow(
+        &mut self,
+        now: Time,
+        id: ConnectionId,
+        client: &mut Connection,
+        ledger: &Ledger,
+    ) {
+        let (has_large, reading) =
+            (client.exempt as u64 > ledger.small_message(), &mut client.reading);
+        if has_large && reading.since.is_none() {
+            reading.since = Some(now);
+            self.granted.remove(&id);
+        } else if let Some(since) = reading.since.take_if(|_| !has_large) {
+            reading.speed = if now.since(since) < FAST { Speed::Fast } else { Speed::Slow };
+            self.hasten();
+        }
+    }
+
+    pub(crate) fn forget_client(&mut self, id: ConnectionId) {
+        self.granted.remove(&id);
+        if let Some(asks) = self.asks.remove(&id) {
+            self.waiting -= asks.len();
+            self.ready.extend(asks);
+            self.line.retain(|waiting| *waiting != id);
+        }
+        self.hasten();
+    }
+
+    /// Stops waiting for another server's responses in these accounts.
+    pub(crate) fn recall(&mut self, route: ConnectionId, is_meant: impl Fn(Space) -> bool) {
+        let recalled =
+            self.forwarded.extract_if(.., |(to, space, _)| *to == route && is_meant(*space));
+        let ask = |(_, space, inbox)| Ask { space, inbox, bytes: 0, route: None };
+        self.ready.extend(recalled.map(ask));
+    }
+
+    /// Handles another server's response.
+    pub(crate) fn note_granted(&mut self, route: ConnectionId, space: Space, inbox: &[u8]) {
+        let inbox = Bytes::copy_from_slice(inbox);
+        if self.forwarded.remove(&(route, space, inbox.clone())) {
+            self.ready.push_back(Ask { space, inbox, bytes: 0, route: None });
+        }
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        self.granted.values().map(|(_, until)| *until).min()
+    }
+
+    pub(crate) fn expire(&mut self, now: Time) {
+        self.granted.retain(|_, (_, until)| *until > now);
+        self.hasten();
+    }
+
+    /// Gives each waiting client that has room one credit, and moves it to the end of the line.
+    fn take_turns(&mut self, now: Time, connections: &Slab<Connection>, ledger: &Ledger) {
+        let promised: u64 = self.granted.values().map(|(bytes, _)| bytes).sum();
+        let mut used = ledger.held()[Part::Deliveries].saturating_add(promised);
+        let (for_slow, for_fast) =
+            (ledger.first_limit(Part::Deliveries), ledger.limit(Part::Deliveries, Stage::Wait));
+        // By speed. A smaller message must not pass one that waits, or that would wait forever.
+        let mut limits = [for_fast, for_slow.midpoint(for_fast), for_slow];
+        let mut served = Vec::new();
+        for id in take(&mut self.line) {
+            let (Reading { speed, since }, asks) =
+                (connections[id.0].reading, self.asks.entry(id).or_default());
+            let (is_free, limit) =
+                (since.is_none() && !self.granted.contains_key(&id), &mut limits[speed as usize]);
+            let fits =
+                |ask: &mut Ask| is_free && (used == 0 || used.saturating_add(ask.bytes) <= *limit);
+            let Some(ask) = asks.pop_front_if(fits) else {
+                if is_free {
+                    *limit = 0;
+                }
+                self.line.push_back(id);
+                continue;
+            };
+            used = used.saturating_add(ask.bytes);
+            self.waiting -= 1;
+            self.granted.insert(id, (ask.bytes, now + VALIDITY));
+            self.ready.push_back(ask);
+            if asks.is_empty() {
+                self.asks.remove(&id);
+            } else {
+                served.push(id);
+            }
+        }
+        self.line.extend(served);
+    }
+}
+
+/// Handles the request of the local node, or of the one behind a route.
+pub(crate) fn ask(
+    router: &mut Router,
+    space: Space,
+    inbox: &[u8],
+    bytes: u64,
+    route: Option<ConnectionId>,
+) {
+    let ask = Ask { space, inbox: Bytes::copy_from_slice(inbox), bytes, route };
+    let (Router { table, connections, memory, .. }, mut found) = (&mut *router, Vec::new());
+    table.matching(space, inbox, &mut found);
+    // The reader has the most specific subscription. Any other only observes.
+    let entries = found.iter().map(|id| &table.entries[*id]).filter(|entry| entry.has_clients());
+    let (entry, credits) =
+        (entries.max_by_key(|entry| entry.key.subject.len()), &mut memory.credits);
+    let Some(entry) = entry.filter(|_| credits.waiting < MAX_WAITING) else {
+        return credits.ready.push_back(ask);
+    };
+    let clients = entry.clients.iter().map(|id| table.subscriptions[*id].connection);
+    let open =
+        clients.filter(|id| connections.get(id.0).is_some_and(|client| client.closed.is_none()));
+    let mut routes = entry.routes.iter().map(|(id, _)| *id).filter(|_| route.is_none());
+    if let Some(client) = open.min_by_key(|id| connections[id.0].exempt) {
+        let asks = credits.asks.entry(client).or_default();
+        if asks.is_empty() {
+            credits.line.push_back(client);
+        }
+        asks.push_back(ask);
+        credits.waiting += 1;
+        credits.hasten();
+    } else if let Some(full) = routes.find(|id| memory.rooms.is_full_behind(space, *id)) {
+        credits.forwarded.insert((full, space, ask.inbox));
+        router.write_frame(full, &Frame::AskForCredit { space, inbox, bytes });
+    } else {
+        credits.ready.push_back(ask);
+    }
+}
+
+/// Sends the credits that are due.
+#[inline]
+pub(crate) fn respond(router: &mut Router) {
+    let credits = &mut router.memory.credits;
+    if take(&mut credits.is_due) {
+        credits.take_turns(router.now, &router.connections, &router.memory.ledger);
+    }
+    while let Some(Ask { space, inbox, route, .. }) = router.memory.credits.ready.pop_front() {
+        match route {
+            None => router.alert_node(space, ClientEvent::Credit(inbox)),
+            // The ID of a route that has closed may now be another connection's.
+            Some(id) if router.routes.values().any(|open| *open == id) => {
+                router.write_frame(id, &Frame::Credit(space, &inbox));
+            }
+            Some(_) => {}
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! The message ids in a stream's snapshot. They lie between its configuration entry and its state.
+//!
+//! | field | encoding |
+//! |---|---|
+//! | marker | the byte 252 |
+//! | length of the rest | 4 bytes, little-endian |
+//! | the ids that did not fit, if any | postcard of [`Omitted`], as an option |
+//! | each id | 16 bytes of hash, then the differences of its sequence and its timestamp from the last id's, as postcard's signed numbers |
+
+use bytes::{BufMut, BytesMut};
+use serde::{Deserialize, Serialize};
+
+use crate::ids::Sequence;
+
+const MARKER: u8 = 252;
+/// The usual bytes of an id.
+pub(crate) const ID_BYTES: u64 = 20;
+
+/// The id of a stored message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct KnownId {
+    pub(crate) hash: u128,
+    pub(crate) sequence: Sequence,
+    pub(crate) timestamp: i64,
+}
+
+/// The ids that a snapshot lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Omitted {
+    /// Their lowest sequence, and their latest timestamp.
+    pub(crate) first: Sequence,
+    pub(crate) timestamp: i64,
+}
+
+/// The ids of a snapshot. An undecodable rest ends them, because the stream can do without.
+#[derive(Clone, Debug)]
+pub(crate) struct MessageIds<'a> {
+    pub(crate) omitted: Option<Omitted>,
+    rest: &'a [u8],
+    last: KnownId,
+}
+
+fn put(buffer: &mut BytesMut, value: &impl Serialize) {
+    let mut bytes = [0; 32];
+    buffer.put_slice(postcard::to_slice(value, &mut bytes).map_or(&[], |used| used));
+}
+
+impl<'a> MessageIds<'a> {
+    pub(crate) fn encode(
+        omitted: Option<Omitted>,
+        ids: impl Iterator<Item = &'a KnownId>,
+        buffer: &mut BytesMut,
+    ) {
+        buffer.put_u8(MARKER);
+        buffer.put_u32_le(0);
+        let (start, mut last) = (buffer.len(), KnownId::default());
+        put(buffer, &omitted);
+        for id in ids {
+            buffer.put_u128_le(id.hash);
+            let step = id.sequence.get().wrapping_sub(last.sequence.get()).cast_signed();
+            put(buffer, &(step, id.timestamp.wrapping_sub(last.timestamp)));
+            last = *id;
+        }
+        let length = (buffer.len() - start) as u32;
+        buffer[start - 4..start].copy_from_slice(&length.to_le_bytes());
+    }
+
+    /// The length of the ids at the start of these bytes; zero if there are none.
+    pub(super) fn length_in(bytes: &[u8]) -> usize {
+        let length = bytes.strip_prefix(&[MARKER]).and_then(<[u8]>::first_chunk);
+        length.map_or(0, |length| {
+            bytes.len().min((u32::from_le_bytes(*length) as usize).saturating_add(5))
+        })
+    }
+
+    /// Reads the ids at the start of these bytes.
+    pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
+        let (omitted, rest) =
+            postcard::take_from_bytes(bytes.get(5..Self::length_in(bytes))?).ok()?;
+        Some(Self { omitted, rest, last: KnownId::default() })
+    }
+}
+
+impl Iterator for MessageIds<'_> {
+    type Item = KnownId;
+
+    fn next(&mut self) -> Option<KnownId> {
+        let (hash, rest) = self.rest.split_first_chunk()?;
+        let ((step, later), rest) = postcard::take_from_bytes::<(i64, i64)>(rest).ok()?;
+        self.rest = rest;
+        self.last = KnownId {
+            hash: u128::from_le_bytes(*hash),
+            sequence: Sequence::new(self.last.sequence.get().wrapping_add_signed(step)),
+            timestamp: self.last.timestamp.wrapping_add(later),
+        };
+        Some(self.last)
+    }
+}
