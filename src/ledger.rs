@@ -75,6 +75,8 @@ parts! {
     /// What the streams in memory that discard old messages still need to reach their `max_bytes`.
     /// Nothing holds it yet, so it counts as free for traffic and caches.
     Reserved: Data = "reserved",
+    /// The disk's index of the blocks that hold messages.
+    Blocks: Data = "blocks",
     /// The subjects that have a message.
     Subjects: Data = "subjects",
     /// The message ids within the duplicate windows.

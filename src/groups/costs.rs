@@ -17,8 +17,8 @@ const CONSUMER: u64 = 9_000;
 const LEADER: u64 = 4_000;
 /// An assignment, beyond its texts.
 const ASSIGNMENT: u64 = 2_000;
-/// A log record's entries in the indexes of the node and the disk.
-pub(super) const RECORD: u64 = 48;
+/// A log record's entries in the indexes of the node and the disk, and in the copy that the disk saves.
+pub(super) const RECORD: u64 = 192;
 /// The rows of its index that any stream may keep in memory, and the records that any log may have.
 pub(super) const MIN_ROWS: u64 = 2048;
 pub(super) const MIN_RECORDS: u64 = 256;

@@ -3,6 +3,8 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use bytes::Bytes;
+
 use super::group::{Group, StateMachine};
 use super::recovery::{after_read, revive};
 use super::step::Effect;
@@ -235,6 +237,12 @@ impl Groups {
             let before =
                 group.member.raft.idle_with(cx, from, subject).filter(|_| group.meta().is_none());
             let Some(before) = before else {
+                // A member that lags keeps its records for long. Each is a slice of a driver's buffer,
+                // and would keep all of that from being freed.
+                let is_kept =
+                    cx.pace.allowed.has_budget() && group.leading.is_none() && !group.is_settled();
+                let copy = is_kept.then(|| Bytes::copy_from_slice(payload));
+                let payload = copy.as_ref().unwrap_or(payload);
                 return group.handle_message(cx, from, subject, reply.take(), payload);
             };
             group.member.raft.handle_message(cx, from, subject, reply.take(), payload);

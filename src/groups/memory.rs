@@ -242,7 +242,7 @@ impl Memory {
         let ids_have_room = ledger.room_for_data() > 4 * ledger.floor()
             || ledger.held()[Part::Ids] < ledger.floor();
         let is_full = |part: &&Part| match part {
-            Part::Process | Part::Reserved => false,
+            Part::Process | Part::Reserved | Part::Blocks => false,
             Part::Ids => !ids_have_room,
             _ => part.kind() == Kind::Data && ledger.is_over(**part),
         };

@@ -50,6 +50,10 @@ impl Share {
 }
 
 impl Allowances {
+    pub(crate) const fn has_budget(&self) -> bool {
+        self.small_read.is_some()
+    }
+
     /// Whether a part of the data may grow.
     pub(crate) const fn admits(&self, part: Part) -> bool {
         self.full & 1 << part as u32 == 0

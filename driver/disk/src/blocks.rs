@@ -198,6 +198,14 @@ impl Block {
 pub(crate) struct Blocks(VecDeque<Arc<Vec<Block>>>);
 
 impl Blocks {
+    /// An estimate of their memory, and of their encoding while the index is written.
+    pub(crate) fn memory(&self) -> u64 {
+        const ENCODED: usize = 32;
+        let blocks =
+            self.0.len().saturating_sub(1) * LEAF + self.0.back().map_or(0, |leaf| leaf.len());
+        (blocks * (size_of::<Block>() + ENCODED)) as u64
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Block> {
         self.0.iter().flat_map(|leaf| leaf.iter())
     }

@@ -648,6 +648,7 @@ impl Engine {
             self.preserve_corrupt();
             self.finish_overwrites();
             self.look_for_garbage();
+            self.report_memory();
         }
     }
 

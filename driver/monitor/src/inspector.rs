@@ -162,10 +162,20 @@ impl Inspector {
 
     /// Like [`page`](Self::page), as JSON text. For a large page that takes far less memory.
     pub async fn page_text(&self, name: &str, options: &Value) -> Option<Result<String, Value>> {
-        if name == "jsz" && !self.about().disabled {
-            return Some(self.jsz(options).await.map_err(|why| failure(503, &why)));
-        }
-        Some(self.page(name, options).await?.map(|page| page.to_string()))
+        let text = match name {
+            "jsz" if !self.about().disabled => self.jsz(options).await,
+            "raftz" if !self.about().disabled => self.raftz(options).await,
+            _ => return Some(self.page(name, options).await?.map(|page| page.to_string())),
+        };
+        Some(text.map_err(|why| failure(503, &why)))
+    }
+
+    async fn raftz(&self, options: &Value) -> Result<String, String> {
+        let system = self.about().system_account.clone().unwrap_or_else(|| "$SYS".into());
+        let account = text(options, &["account", "acc"]).unwrap_or(&system).to_owned();
+        let infos = if account == system { Infos::Meta } else { Infos::All };
+        let group = text(options, &["group"]).map(String::from);
+        self.describe(infos, move |sample| raftz(sample, &account, &system, group.as_deref())).await
     }
 
     async fn jsz(&self, options: &Value) -> Result<String, String> {
@@ -175,8 +185,7 @@ impl Inspector {
             true => Infos::Streams,
         };
         let (about, options) = (self.about(), options.clone());
-        self.describe(infos, move |sample| Box::<str>::from(sample.jsz(&about, &options)).into())
-            .await
+        self.describe(infos, move |sample| sample.jsz(&about, &options)).await
     }
 
     /// Counts this many bytes in the node's ledger, until the result is dropped.
@@ -194,6 +203,7 @@ impl Inspector {
 
     async fn produce_page(&self, name: &str, options: &Value) -> Option<Result<Value, Value>> {
         let (about, owned) = (self.about(), options.clone());
+        let parse = |text: String| serde_json::from_str(&text).map_err(|why| why.to_string());
         let page = match name {
             "healthz"
                 if !about.disabled
@@ -209,20 +219,9 @@ impl Inspector {
                 false => json!({ "status": "ok", "warnings": warnings }),
             }),
             "jsz" if about.disabled => Ok(json!({ "server_id": about.id, "disabled": true })),
-            "jsz" => self
-                .jsz(options)
-                .await
-                .and_then(|text| serde_json::from_str(&text).map_err(|why| why.to_string())),
+            "jsz" => self.jsz(options).await.and_then(parse),
             "raftz" if about.disabled => Ok(json!({})),
-            "raftz" => {
-                let system = about.system_account.clone().unwrap_or_else(|| "$SYS".into());
-                let account = text(options, &["account", "acc"]).unwrap_or(&system).to_owned();
-                let infos = if account == system { Infos::Meta } else { Infos::All };
-                self.describe(infos, move |it| {
-                    raftz(it, &account, &system, text(&owned, &["group"]))
-                })
-                .await
-            }
+            "raftz" => self.raftz(options).await.and_then(parse),
             "varz" => {
                 let own = about.page(name, options).and_then(Result::ok);
                 let bare = || json!({ "server_id": about.id, "server_name": about.name });
@@ -263,8 +262,8 @@ impl Inspector {
     ) -> Result<T, String> {
         let turn = if infos > Infos::Meta { Some(self.answers.take_turn().await) } else { None };
         let sample = self.replicas(infos).await?;
-        // The text exists twice while it is put together.
-        let reservation = self.reserve(3 * sample.bytes());
+        // The page is about as large as the sample.
+        let reservation = self.reserve(2 * sample.bytes());
         off_thread(move || {
             let _held = (turn, reservation);
             describe(&sample)

@@ -1,6 +1,7 @@
 //! nats-server's `/jsz`, and the `jetstream` part of its `/varz`. Upstream: `Jsz` in `monitor.go`.
 
 use std::collections::BTreeMap;
+use std::fmt::Write;
 
 use bytes::Bytes;
 use jetwake::Time;
@@ -10,8 +11,6 @@ use jetwake::node::names::{Kind, Named, Names};
 use jetwake::node::{Node, health};
 use jetwake::status::{Health, ReplicaTotals, Status};
 use jetwake::wire::{API_LEVEL, GoTime};
-use serde::Serialize;
-use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
 use super::inspector::failure;
@@ -105,18 +104,21 @@ pub(crate) fn shows_accounts(options: &Value) -> bool {
         || is_set(options, &["accounts", "streams", "consumers", "consumer"])
 }
 
-/// Encodes an object with a list of items that are encoded already. A tree of all of them would take
-/// twenty times the memory of their text.
-fn with_list(object: &Value, name: &str, items: Option<&[Box<RawValue>]>) -> Box<RawValue> {
-    #[derive(Serialize)]
-    struct Joined<'a> {
-        #[serde(flatten)]
-        object: &'a Value,
-        #[serde(flatten)]
-        list: BTreeMap<&'a str, &'a [Box<RawValue>]>,
+/// Appends an object, and to that a list whose items `write_item` appends one by one. A tree of all of
+/// them would take twenty times the memory of their text.
+fn write_with_list<T>(
+    out: &mut String,
+    object: &Value,
+    (name, items): (&str, impl IntoIterator<Item = T>),
+    mut write_item: impl FnMut(&mut String, T),
+) {
+    let fields = object.to_string();
+    let _ = write!(out, r#"{},"{name}":["#, fields.strip_suffix('}').unwrap_or_default());
+    for (position, item) in items.into_iter().enumerate() {
+        out.push_str(if position > 0 { "," } else { "" });
+        write_item(out, item);
     }
-    let list = items.map(|items| (name, items)).into_iter().collect();
-    to_raw_value(&Joined { object, list }).unwrap_or_default()
+    out.push_str("]}");
 }
 
 /// The sizes of these streams.
@@ -174,7 +176,8 @@ impl JetStreamSample {
     /// Appends the next step.
     pub(crate) fn with_step(mut self, Sample { jetstream, mut infos, .. }: Sample) -> Self {
         let complete =
-            |it: Replica| Replica { info: infos.remove(&it.id).unwrap_or_default(), ..it };
+            // A copy has no spare capacity.
+            |it: Replica| Replica { info: Bytes::copy_from_slice(&infos.remove(&it.id).unwrap_or_default()), ..it };
         self.replicas.extend(jetstream.replicas.into_iter().map(complete));
         Self { replicas: self.replicas, ..jetstream }
     }
@@ -255,7 +258,7 @@ impl JetStreamSample {
         json!({ "config": self.config(about), "stats": self.stats(&self.totals), "meta": self.meta(about), "limits": about.limits })
     }
 
-    pub(crate) fn jsz(&self, about: &About, options: &Value) -> Box<RawValue> {
+    pub(crate) fn jsz(&self, about: &About, options: &Value) -> String {
         let totals = &self.totals;
         let mut page = json!({
             "server_id": about.id, "now": humantime::format_rfc3339_nanos(super::system::now()).to_string(),
@@ -267,13 +270,12 @@ impl JetStreamSample {
         for (key, value) in self.stats(totals).as_object().into_iter().flatten() {
             page[key] = value.clone();
         }
-        let accounts =
-            shows_accounts(options).then(|| self.describe_accounts(about, options)).flatten();
-        with_list(&page, "account_details", accounts.as_deref())
+        let accounts = shows_accounts(options).then(|| self.with_accounts(&page, about, options));
+        accounts.flatten().unwrap_or_else(|| page.to_string())
     }
 
-    /// The accounts that the options select; `None` if they name an unknown one.
-    fn describe_accounts(&self, about: &About, options: &Value) -> Option<Vec<Box<RawValue>>> {
+    /// The page with the accounts that the options select; `None` if they name an unknown one.
+    fn with_accounts(&self, page: &Value, about: &About, options: &Value) -> Option<String> {
         let with_streams = is_set(options, &["streams", "consumers", "consumer"]);
         let named = text(options, &["account", "acc"]);
         let known = self.accounts.iter().map(String::as_str).chain([GLOBAL]);
@@ -288,7 +290,7 @@ impl JetStreamSample {
             consumers.entry(stream).or_default().push(consumer);
         }
         let only_led = is_set(options, &["stream-leader-only", "stream_leader_only"]);
-        let describe = |(name, streams): (&str, Vec<&Replica>)| {
+        let describe = |out: &mut String, (name, streams): (&str, Vec<&Replica>)| {
             let mut account = self.stats(&totals_of(&streams));
             (account["name"], account["id"]) = (name.into(), name.into());
             if let Some(&bytes) = self.account_bytes.get(name) {
@@ -303,16 +305,14 @@ impl JetStreamSample {
                     account[key] = limit.into();
                 }
             }
+            if !with_streams {
+                return out.push_str(&account.to_string());
+            }
             let shown = streams.iter().filter(|stream| stream.leads || !only_led);
-            let detail = |stream: &&Replica| {
-                describe_stream(
-                    stream,
-                    consumers.get(&*stream.name).map_or(&[], Vec::as_slice),
-                    options,
-                )
-            };
-            let details = with_streams.then(|| shown.map(detail).collect::<Vec<_>>());
-            with_list(&account, "stream_detail", details.as_deref())
+            write_with_list(out, &account, ("stream_detail", shown), |out, stream| {
+                let consumers = consumers.get(&*stream.name).map_or(&[][..], Vec::as_slice);
+                describe_stream(out, stream, consumers, options);
+            });
         };
         let number = |key| {
             let number = options[key].as_u64().or_else(|| text(options, &[key])?.parse().ok());
@@ -320,12 +320,15 @@ impl JetStreamSample {
         };
         (!accounts.is_empty()).then(|| {
             let shown = accounts.into_iter().skip(number("offset").unwrap_or(0));
-            shown.take(number("limit").unwrap_or(usize::MAX)).map(describe).collect()
+            let (shown, mut out) =
+                (shown.take(number("limit").unwrap_or(usize::MAX)), String::new());
+            write_with_list(&mut out, page, ("account_details", shown), describe);
+            out
         })
     }
 }
 
-fn describe_stream(stream: &Replica, consumers: &[&Replica], options: &Value) -> Box<RawValue> {
+fn describe_stream(out: &mut String, stream: &Replica, consumers: &[&Replica], options: &Value) {
     let info_of = |replica: &Replica| {
         let mut info = replica.info();
         if !is_set(options, &["config"]) {
@@ -336,19 +339,13 @@ fn describe_stream(stream: &Replica, consumers: &[&Replica], options: &Value) ->
     let (mut info, with_raft) = (info_of(stream), is_set(options, &["raft"]));
     info["name"] = stream.split_name().1.into();
     info["state"]["consumer_count"] = consumers.len().into();
-    let (mut details, mut groups) = (Vec::new(), Vec::new());
-    for consumer in consumers.iter().filter(|consumer| !consumer.info.is_empty()) {
-        let info = info_of(consumer);
-        groups.extend(
-            with_raft.then(
-                || json!({ "name": info["name"], "raft_group": info["cluster"]["raft_group"] }),
-            ),
-        );
-        details.push(to_raw_value(&info).unwrap_or_default());
-    }
+    let described = || consumers.iter().filter(|consumer| !consumer.info.is_empty());
     if with_raft {
+        let group = |info: Value| json!({ "name": info["name"], "raft_group": info["cluster"]["raft_group"] });
         info["stream_raft_group"] = info["cluster"]["raft_group"].clone();
-        info["consumer_raft_groups"] = groups.into();
+        info["consumer_raft_groups"] = described().map(|consumer| group(consumer.info())).collect();
     }
-    with_list(&info, "consumer_detail", Some(&details))
+    write_with_list(out, &info, ("consumer_detail", described()), |out, consumer| {
+        let _ = write!(out, "{}", info_of(consumer));
+    });
 }

@@ -1,9 +1,12 @@
 //! nats-server's `/raftz`. Upstream: `Raftz` in `monitor.go`.
 
+use std::collections::BTreeMap;
+
 use jetwake::command::Role;
 use jetwake::ids::PeerId;
 use jetwake::node::names::Kind;
-use serde_json::{Map, Value, json};
+use serde_json::value::to_raw_value;
+use serde_json::{Value, json};
 
 use crate::jetstream::{JetStreamSample, Replica};
 
@@ -13,8 +16,9 @@ pub(crate) fn raftz(
     account: &str,
     system: &str,
     group: Option<&str>,
-) -> Value {
-    let mut groups = Map::new();
+) -> String {
+    // Each group is kept as text, because its tree takes twenty times as much.
+    let mut groups = BTreeMap::<String, _>::new();
     for replica in &sample.replicas {
         let owner = if replica.kind == Kind::Meta { system } else { replica.split_name().0 };
         if owner == account
@@ -22,10 +26,12 @@ pub(crate) fn raftz(
             && let Some(name) = info["cluster"]["raft_group"].as_str()
             && group.is_none_or(|wanted| wanted == name)
         {
-            groups.insert(name.into(), describe(replica, &info, system));
+            groups.insert(name.into(), to_raw_value(&describe(replica, &info, system)).ok());
         }
     }
-    if groups.is_empty() { json!({}) } else { json!({ account: groups }) }
+    let page: BTreeMap<_, _> =
+        (!groups.is_empty()).then_some((account, groups)).into_iter().collect();
+    serde_json::to_string(&page).unwrap_or_default()
 }
 
 fn describe(

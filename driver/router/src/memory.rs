@@ -100,6 +100,8 @@ pub(crate) struct ClientMemory {
     has_news: bool,
     /// The limits of the [`CLOSABLE`] parts at [`Stage::Close`].
     closing: [u64; CLOSABLE.len()],
+    /// The lowest of those.
+    least_closing: u64,
 }
 
 impl ClientMemory {
@@ -125,6 +127,7 @@ impl ClientMemory {
 
     fn follow_ledger(&mut self) {
         self.closing = CLOSABLE.map(|(part, _)| self.ledger.limit(part, Stage::Close));
+        self.least_closing = self.closing.into_iter().min().unwrap_or(0);
         self.has_news = true;
         self.credits.hasten();
     }
@@ -166,30 +169,52 @@ impl ClientMemory {
 
     /// Replaces one connection's charge. Returns the bytes of all clients.
     pub(crate) fn update(&mut self, charge: &mut Charge, new: Charge) -> usize {
-        let (old, sum) = (replace(charge, new), &mut self.sum);
+        let old = replace(charge, new);
+        let sum = &mut self.sum;
         sum.output = sum.output + new.output - old.output;
         sum.input = sum.input + new.input - old.input;
         sum.other = sum.other + new.other - old.other;
         sum.exempt = sum.exempt + new.exempt - old.exempt;
         sum.behind = sum.behind + new.behind - old.behind;
         sum.of_routes = sum.of_routes + new.of_routes - old.of_routes;
-        self.readers = self.readers + usize::from(new.exempt > 0) - usize::from(old.exempt > 0);
-        let (Charge { input, other, exempt, of_routes, .. }, output) = (self.sum, self.output());
+        if self.ledger.budget().is_some() {
+            self.enter_buffers();
+        }
+        if (old.exempt, new.exempt) != (0, 0) {
+            self.count_deliveries(&old, &new);
+        }
+        self.output() + self.sum.input + self.sum.other
+    }
+
+    /// Enters the buffers in the ledger. Most changes are small, and wait for further ones.
+    fn enter_buffers(&mut self) {
         // The sum alone would count a shared payload for each of its receivers.
-        let deliveries = exempt.min(output);
-        self.hold(Part::Deliveries, deliveries as u64);
-        self.hold(Part::Output, (output - deliveries) as u64);
-        self.hold(Part::Input, input as u64);
-        self.hold(Part::Routes, of_routes as u64);
-        if self.ledger.budget().is_some() && (old.space, old.exempt) != (new.space, new.exempt) {
-            let counts = [(old.space, old.exempt, 0), (new.space, 0, new.exempt)];
-            for (space, before, now) in counts {
-                if let Some(space) = space {
-                    self.rooms.count(space, before, now, &self.ledger);
-                }
+        let deliveries = self.sum.exempt.min(self.output());
+        let buffers = [
+            (Part::Deliveries, deliveries),
+            (Part::Output, self.output() - deliveries),
+            (Part::Input, self.sum.input),
+            (Part::Routes, self.sum.of_routes),
+        ];
+        let least = self.ledger.step() / 8;
+        for (part, bytes) in buffers {
+            if self.own[part].abs_diff(bytes as u64) > least {
+                self.hold(part, bytes as u64);
             }
         }
-        output + input + other
+    }
+
+    fn count_deliveries(&mut self, old: &Charge, new: &Charge) {
+        self.readers = self.readers + usize::from(new.exempt > 0) - usize::from(old.exempt > 0);
+        let counts = match old.space == new.space {
+            true => [(new.space, old.exempt, new.exempt), (None, 0, 0)],
+            false => [(old.space, old.exempt, 0), (new.space, 0, new.exempt)],
+        };
+        for (space, before, now) in counts {
+            if let Some(space) = space {
+                self.rooms.count(space, before, now, &self.ledger);
+            }
+        }
     }
 
     fn output(&self) -> usize {
@@ -210,7 +235,9 @@ impl ClientMemory {
         } else if behind > limits.max_total_pending {
             return Some((|held| held.charged.behind, OVER_CLIENT_MEMORY));
         }
-        self.ledger.budget()?;
+        if (output + self.sum.input + self.sum.of_routes) as u64 <= self.least_closing {
+            return None;
+        }
         let least = MIN_MESSAGES * limits.max_payload as u64;
         let mut parts = CLOSABLE.iter().zip(self.closing);
         let ((_, measure), _) =

@@ -382,7 +382,9 @@ impl Router {
             self.doom(id, SLOW_CONSUMER);
             return self.connections[id.0].output = Output::default();
         }
-        connection.output.note_end();
+        if !is_route {
+            connection.output.note_end();
+        }
         connection.is_congested |=
             connection.pending() >= high_mark(connection, &self.limits, &self.memory);
         self.congestion.pressure.slow_client |=
@@ -401,7 +403,9 @@ impl Router {
     /// a limit.
     pub(crate) fn charge(&mut self, id: ConnectionId) {
         let connection = &mut self.connections[id.0];
-        let Some(charge) = Charge::of(connection) else { return };
+        // Only a budget limits the routes together.
+        let is_counted = connection.client().is_some() || self.limits.memory_budget.is_some();
+        let Some(charge) = Charge::of(connection).filter(|_| is_counted) else { return };
         self.counters.client_memory = self.memory.update(&mut connection.charged, charge);
         self.memory.credits.follow(self.now, id, connection, &self.memory.ledger);
         while let Some((share, reason)) = self.memory.excess(&self.limits)
@@ -411,9 +415,11 @@ impl Router {
         {
             self.doom(largest, reason);
             let Connection { output, peer, .. } = &mut self.connections[largest.0];
-            output.cut();
             if let Peer::Client(_) = peer {
+                output.cut();
                 output.buffer().extend_from_slice(format!("-ERR '{reason}'\r\n").as_bytes());
+            } else {
+                *output = Output::default();
             }
         }
     }

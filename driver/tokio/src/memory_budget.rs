@@ -11,7 +11,7 @@ use crate::LOG;
 /// The smallest budget. The process needs about half of that without any data.
 const MIN: u64 = 32 << 20;
 /// The resident size of a server without data.
-pub(crate) const PROCESS_BYTES: u64 = 16 << 20;
+pub(crate) const PROCESS_BYTES: u64 = 24 << 20;
 /// nats-server's Helm chart sets this variable of the Go runtime.
 const VARIABLE: &str = "GOMEMLIMIT";
 

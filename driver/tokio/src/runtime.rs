@@ -48,6 +48,7 @@ use crate::monitor::Monitor;
 use crate::text::printable;
 use crate::transport::body::PeerMessage;
 use crate::transport::{ClientRequest, Inbound, Interest, Requester, Transport};
+use jetwake::ledger::Holdings;
 
 /// Maximum batches from the transport in one turn.
 const MAX_BATCHES_PER_TURN: usize = 16;
@@ -221,8 +222,8 @@ pub struct Runtime<S> {
     conflict: Option<String>,
     /// When the node last logged that it has reached a storage limit.
     storage_limit_logged: Option<Time>,
-    /// The memory of the monitor's answers, as the node knows it.
-    answer_bytes: u64,
+    /// What the driver holds, as the node's ledger knows it.
+    reported: Holdings,
     pub(crate) hub: Hub,
 }
 
@@ -275,7 +276,7 @@ impl<S: Storage> Runtime<S> {
             monitor: None,
             conflict: None,
             storage_limit_logged: None,
-            answer_bytes: 0,
+            reported: Holdings::default(),
             hub,
         };
         let now = runtime.clock.now();
@@ -535,6 +536,7 @@ impl<S: Storage> Runtime<S> {
     }
 
     fn perform(&mut self, now: Time) {
+        self.report_memory(now);
         let mut first_send = true;
         while let Some(command) = self.next_command(now) {
             match command {

@@ -57,6 +57,10 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The time after which a leader without a current replica of the stream steps down.
 const PATIENCE: Duration = Duration::from_secs(3);
 
+/// The messages for which an idle consumer's queues may keep room, and the time after which they give
+/// back the rest.
+const KEPT_SLOTS: usize = 16;
+const RELEASE_DELAY: Duration = Duration::from_millis(500);
 /// The unacknowledged messages that a consumer may have however full the memory is.
 const MIN_PENDING: usize = 64;
 
@@ -147,6 +151,8 @@ pub(super) struct Dispatcher {
     /// The stream's record that a new consumer waits for, and the end of that wait.
     start_after: Option<(Index, Time)>,
     unable_since: Option<Time>,
+    /// The time at which the queues give back their capacity.
+    release_at: Option<Time>,
     delete_at: Time,
 }
 
@@ -197,6 +203,7 @@ impl Dispatcher {
             serving: false,
             start_after: None,
             unable_since: None,
+            release_at: None,
             delete_at: Time::ZERO,
         }
     }
@@ -265,12 +272,7 @@ impl Dispatcher {
             _ if lagging || stop == Stop::Behind => Some(now + REPLICA_WAIT),
             _ => None,
         };
-        if !matches!(stop, Stop::Reading | Stop::Searching) {
-            self.outgoing.release_memory();
-            if let Some(reader) = &mut self.reader {
-                reader.release_memory();
-            }
-        }
+        self.release_queues(turn, stop);
         self.limit_held(turn);
         self.count_backlog(turn);
         let deadlines = [
@@ -278,6 +280,7 @@ impl Dispatcher {
             resume,
             next_letters,
             self.held.until,
+            self.release_at,
             self.pulls.deadline().filter(|_| turn.is_connected()),
             self.acks.deadline(),
             self.push.as_ref().and_then(Push::deadline),
@@ -312,6 +315,25 @@ impl Dispatcher {
             turn.context.out.report(turn.id, Report::WentBack(what));
         }
         Err(Stop::Behind)
+    }
+
+    /// Frees the queues that have drained. A consumer that has more to send keeps them for a moment,
+    /// unless memory is scarce.
+    fn release_queues(&mut self, turn: &Turn<'_>, stop: Stop) {
+        let (now, supply) = (turn.context.now, Supply::of(turn.context.pace, turn.context.out));
+        let is_due = self.release_at.take_if(|due| *due <= now).is_some();
+        if is_due || stop == Stop::Drained || turn.shared.reads.is_scarce(supply) {
+            self.outgoing.release_memory();
+            if let Some(reader) = &mut self.reader {
+                reader.release_memory();
+            }
+        }
+        if self.outgoing.capacity() + self.reader.as_ref().map_or(0, Reader::capacity) > KEPT_SLOTS
+        {
+            self.release_at.get_or_insert(now + RELEASE_DELAY);
+        } else {
+            self.release_at = None;
+        }
     }
 
     fn count_backlog(&mut self, turn: &mut Turn<'_>) {

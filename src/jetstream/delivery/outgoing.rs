@@ -54,6 +54,10 @@ impl Outgoing {
         self.bytes
     }
 
+    pub(super) fn capacity(&self) -> usize {
+        self.queue.capacity()
+    }
+
     /// Frees the queue if it has drained.
     pub(super) fn release_memory(&mut self) {
         if self.queue.is_empty() {

@@ -170,6 +170,10 @@ impl Reader {
         self.drop_messages();
     }
 
+    pub(super) fn capacity(&self) -> usize {
+        self.ahead.capacity() + self.again.capacity()
+    }
+
     /// Frees the queues that have drained.
     pub(super) fn release_memory(&mut self) {
         for queue in [&mut self.ahead, &mut self.again] {

@@ -56,6 +56,7 @@ func budget(c *cluster, size int) []float64 {
 	var group sync.WaitGroup
 	defer group.Wait()
 	defer cancel()
+	keepState(ctx, c, &group, buckets)
 	var acknowledged atomic.Int64
 	for _, n := range c.nodes[:2] {
 		nc := must(nats.Connect("nats://" + n.url))
@@ -71,7 +72,6 @@ func budget(c *cluster, size int) []float64 {
 			acknowledged.Add(-int64(js.PublishAsyncPending()))
 		})
 	}
-	keepState(ctx, c, &group, buckets)
 	group.Go(func() { readSlowly(ctx, c.nodes[0].url) })
 
 	peakMiB := func(n *node) float64 { return n.counter("status", "VmHWM") / 1024 }

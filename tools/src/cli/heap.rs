@@ -5,7 +5,8 @@
 
 use std::fs::File;
 use std::io::Seek;
-use std::time::Duration;
+use std::mem::replace;
+use std::time::{Duration, Instant};
 
 use jetwake_tokio::memory_budget::MemoryBudget;
 
@@ -15,6 +16,9 @@ const BUDGET_PER_ARENA: u64 = 512 << 20;
 const MAX_ARENAS: u64 = 32;
 /// The bytes by which the process is expected to grow in a millisecond at most.
 const FASTEST_GROWTH: u64 = 1 << 20;
+/// The process is idle if it takes no more than these ticks of 10 ms within this time.
+const BUSY_TICKS: u64 = 15;
+const QUIET: Duration = Duration::from_secs(3);
 
 /// Call it before the process starts a thread.
 pub(super) fn fit_to_budget(max_memory: Option<u64>) {
@@ -32,15 +36,44 @@ pub(super) fn fit_to_budget(max_memory: Option<u64>) {
     }
 }
 
-/// Returns the free pages to the system whenever the resident size has grown, and is near the budget.
+/// Notices the end of a busy time by the processor time of the process.
+struct Activity {
+    stat: File,
+    /// The time of the last look, and the clock ticks until then.
+    looked: Instant,
+    ticks: u64,
+    was_busy: bool,
+}
+
+impl Activity {
+    /// Whether the process was busy, and has now been nearly idle for [`QUIET`].
+    fn has_ended(&mut self) -> Option<bool> {
+        if self.looked.elapsed() < QUIET {
+            return Some(false);
+        }
+        self.stat.rewind().ok()?;
+        let text = std::io::read_to_string(&mut self.stat).ok()?;
+        // The fields `utime` and `stime`. The program's name before them may contain spaces.
+        let times = text.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
+        let ticks = times.filter_map(|field| field.parse::<u64>().ok()).sum();
+        let is_busy = replace(&mut self.ticks, ticks) + BUSY_TICKS < ticks;
+        self.looked = Instant::now();
+        Some(replace(&mut self.was_busy, is_busy) && !is_busy)
+    }
+}
+
+/// Returns the free pages to the system whenever the resident size has grown near the budget, and after
+/// a busy time.
 fn trim_near(budget: u64) -> Option<()> {
     let (near, step) = (budget - budget / 8, budget / 64);
     // It stays open, because clients may take every free descriptor.
     let mut status = File::open("/proc/self/status").ok()?;
+    let stat = File::open("/proc/self/stat").ok()?;
+    let mut activity = Activity { stat, looked: Instant::now(), ticks: 0, was_busy: false };
     let mut lowest = 0;
     loop {
         let mut size = resident(&mut status)?;
-        if size >= near.max(lowest + step) {
+        if size >= near.max(lowest + step) || activity.has_ended() == Some(true) {
             glibc::trim();
             size = resident(&mut status)?;
             lowest = size;

@@ -4,6 +4,9 @@
 
 use std::ops::Range;
 
+use jetwake::event::Event;
+use jetwake::ids::ByteCount;
+use jetwake::ledger::Part;
 use jetwake::sorted::SortedMap;
 
 use super::Engine;
@@ -37,7 +40,13 @@ pub(super) struct Indexed {
     /// Whether a new one begins as soon as none is being written.
     pub(super) is_wanted: bool,
     next: Option<Next>,
+    /// The memory of the blocks as the node knows it, and the writer's total when that was last checked.
+    reported: u64,
+    checked: Option<u64>,
 }
+
+/// The change of the blocks' memory that the node hears of.
+const REPORTED_STEP: u64 = 1 << 20;
 
 /// The index that is being written.
 struct Next {
@@ -98,6 +107,19 @@ impl Engine {
         self.indexed.is_wanted = self.indexed.stale;
         while self.indexed.is_wanted && self.begin_index() {
             self.finish_index();
+        }
+    }
+
+    /// Tells the node's ledger what the blocks take.
+    pub(super) fn report_memory(&mut self) {
+        let total = Some(self.writer.total());
+        if std::mem::replace(&mut self.indexed.checked, total) == total {
+            return;
+        }
+        let bytes: u64 = self.state.groups.values().map(|group| group.blocks.memory()).sum();
+        if bytes.abs_diff(self.indexed.reported) >= REPORTED_STEP {
+            self.indexed.reported = bytes;
+            (self.out.report)(Event::Holds(Part::Blocks, ByteCount::new(bytes)));
         }
     }
 

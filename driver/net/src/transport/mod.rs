@@ -458,6 +458,12 @@ impl Transport {
         }
     }
 
+    /// The bytes in the queues for the peers.
+    #[doc(hidden)]
+    pub fn queued_bytes(&self) -> usize {
+        self.shared.peers.borrow().values().map(|peer| peer.outbox.waiting()).sum()
+    }
+
     /// Waits until everything that was sent to peers and NATS clients has been written.
     pub async fn flushed(&self) {
         for clients in self.clients.iter().chain(self.accounts.iter().map(|(_, link)| link)) {

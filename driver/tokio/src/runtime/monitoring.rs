@@ -37,13 +37,26 @@ impl<S: Storage> Runtime<S> {
         }
     }
 
-    pub(super) fn answer_probe(&mut self, (purpose, reply): Probe) {
-        let bytes = self.monitor.as_ref().map_or(0, |monitor| monitor.answer_bytes());
-        if std::mem::replace(&mut self.answer_bytes, bytes) != bytes {
-            self.handle(self.clock.now(), Event::Holds(Part::Monitoring, ByteCount::new(bytes)));
-            self.perform(self.clock.now());
+    /// Tells the node's ledger of large changes in the queues for peers and the monitor's answers.
+    pub(super) fn report_memory(&mut self, now: Time) {
+        const STEP: u64 = 256 << 10;
+        let answers = self.monitor.as_ref().map_or(0, |monitor| monitor.answer_bytes());
+        for (part, bytes) in
+            [(Part::Routes, self.transport.queued_bytes() as u64), (Part::Monitoring, answers)]
+        {
+            if self.reported[part].abs_diff(bytes) >= STEP {
+                self.reported[part] = bytes;
+                self.handle(now, Event::Holds(part, ByteCount::new(bytes)));
+            }
         }
-        let Some(monitor) = self.monitor.as_ref().filter(|_| !reply.is_closed()) else { return };
+    }
+
+    pub(super) fn answer_probe(&mut self, (purpose, reply): Probe) {
+        if reply.is_closed() {
+            // The monitor may only have announced an answer's memory.
+            return self.perform(self.clock.now());
+        }
+        let Some(monitor) = &self.monitor else { return };
         let (now, infos) = (self.clock.now(), Arc::new(Infos::default()));
         let mut sample =
             Sample::new(purpose, now, &self.node, &self.names, &self.transport, &monitor.commits);
