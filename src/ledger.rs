@@ -10,11 +10,11 @@
 //! ```
 //! use jetwake::ledger::{Ledger, Part, Stage};
 //!
-//! let mut ledger = Ledger::new(Some(256 << 20));
-//! assert_eq!(ledger.limit(Part::Logs, Stage::Slow), 112 << 20);
+//! let mut ledger = Ledger::new(Some(248 << 20));
+//! assert_eq!(ledger.limit(Part::Logs, Stage::Slow), 96 << 20);
 //! // Two parts that both want more get the same.
 //! ledger.set(Part::Deliveries, 120 << 20);
-//! assert_eq!(ledger.limit(Part::Logs, Stage::Slow), 56 << 20);
+//! assert_eq!(ledger.limit(Part::Logs, Stage::Slow), 48 << 20);
 //! assert!(ledger.is_over(Part::Deliveries));
 //! ```
 
@@ -298,12 +298,13 @@ impl Ledger {
         self.budget.map_or(u64::MAX, |budget| MIN_FLOOR.max(budget / FLOORS))
     }
 
-    /// What the data leaves to traffic and caches. An eighth of the budget stays with the allocator, and
+    /// What the data leaves to traffic and caches. A quarter of the budget stays with the allocator and the
+    /// copies that nothing counts, and
     /// a sixteenth is free however much data there is.
     pub fn free(&self) -> u64 {
         let Some(budget) = self.budget else { return u64::MAX };
         let data = self.held.of_kind(Kind::Data) - self.held[Part::Reserved];
-        (budget - budget / 8).saturating_sub(data).max(budget / 16)
+        (budget / 4 * 3).saturating_sub(data).max(budget / 16)
     }
 
     /// The bytes from which a stage applies to a part of the traffic or to a cache.
@@ -392,15 +393,15 @@ mod tests {
     fn a_part_borrows_what_the_others_leave_and_the_largest_share_equally() {
         use Part::*;
         for (held, part, limit) in [
-            (&[][..], Logs, 112),
-            (&[(Messages, 24)], Logs, 100),
-            (&[(Reserved, 100), (Indexes, 50)], Logs, 112),
-            (&[(Reads, 12)], Logs, 100),
-            (&[(Reads, 12), (Output, 200)], Logs, 50),
-            (&[(Reads, 40), (Output, 200), (Input, 1)], Logs, 37),
+            (&[][..], Logs, 96),
+            (&[(Messages, 24)], Logs, 84),
+            (&[(Reserved, 100), (Indexes, 50)], Logs, 96),
+            (&[(Reads, 12)], Logs, 84),
+            (&[(Reads, 12), (Output, 200)], Logs, 42),
+            (&[(Reads, 40), (Output, 200), (Input, 3)], Logs, 31),
             (&[(Messages, 300)], Logs, 8),
-            (&[(Logs, 6)], Indexes, 50),
-            (&[(Logs, 100), (Recent, 8)], Indexes, 24),
+            (&[(Logs, 6)], Indexes, 42),
+            (&[(Logs, 100), (Recent, 8)], Indexes, 20),
             (&[(Messages, 100), (Process, 16)], Ids, 92),
             (&[(Messages, 100), (Reserved, 50), (Ids, 10)], Ids, 42),
             (&[(Messages, 300)], Ids, 4),

@@ -206,8 +206,10 @@ fn candidates(
             why.no_storage = true;
             continue;
         }
-        let fits =
-            |room: Headroom| room.takes_streams && reservation(wanted.config) <= room.messages;
+        let fits = |room: Headroom| {
+            let streams = field.assignments.streams().map(|(_, stream)| &stream.assignment);
+            room.takes_streams && room.can_reserve(reservation(wanted.config), &peer, streams)
+        };
         if !Headroom::reported_by(server).is_none_or(fits) {
             why.over_budget = true;
             continue;

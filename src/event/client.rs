@@ -122,7 +122,8 @@ pub enum ClientEvent {
     /// such event on, the node issues [`Holds`](crate::command::ClientCommand::Holds) for its own parts.
     Holds(Part, ByteCount),
     /// Like a [`Room`](Self::Room) of zero, but until the next room the node asks for each large message
-    /// with [`AskForCredit`](crate::command::ClientCommand::AskForCredit).
+    /// with [`AskForCredit`](crate::command::ClientCommand::AskForCredit). Another such event voids its
+    /// requests and credits.
     Rationed,
     /// The node may send the large message for which it has asked to this inbox.
     Credit(Bytes),

@@ -1,6 +1,8 @@
 //! Decides when a group's state machine takes a snapshot, and responds to those who have asked for one.
 
+use alloc::boxed::Box;
 use alloc::format;
+use core::mem::replace;
 
 use bytes::Bytes;
 
@@ -10,32 +12,55 @@ use super::memory::Thresholds;
 use crate::cluster::meta::Meta;
 use crate::command::Answer;
 use crate::context::Context;
+use crate::ids::Index;
 use crate::raft::{LogMemory, Raft};
 use crate::stream::Stream;
 use crate::time::{Duration, Time};
 use crate::wire::ApiError;
 
-/// The least time between two snapshots for a full follower.
+/// The time without progress after which a follower counts as full, and the least between two snapshots for it.
 const RELIEF_PAUSE: Duration = Duration::from_secs(1);
 
-/// Takes snapshots of a stream in memory for a full follower. That one takes no records with messages,
-/// so only a snapshot tells it of the later removals which would make room.
-#[derive(Debug, Default)]
+/// Takes snapshots of a stream in memory for a full follower, which takes no committed records with
+/// messages. Only a snapshot tells it of the later removals that would make room. If the leader needs
+/// it for a quorum, only a snapshot lets it take the next records, such as a purge.
+#[derive(Debug)]
 pub(super) struct Relief {
-    /// The stream's count of removals at the last such snapshot, and the earliest time for the next.
-    removals: u64,
+    /// The end of the follower's log.
+    lags_at: Index,
+    /// The time of the next look, and the stream's last applied record at the one before.
     after: Time,
+    applied: Index,
+    /// The stream's count of removals at the last such snapshot.
+    removals: u64,
 }
 
 impl Relief {
-    fn is_due(&mut self, now: Time, stream: &Stream, raft: &Raft) -> bool {
-        let removals = stream.index().removals();
-        let is_due =
-            removals != self.removals && now >= self.after && LogMemory::has_full_follower(raft);
-        if is_due {
-            *self = Self { removals, after: now + RELIEF_PAUSE };
+    /// Follows the slowest follower, and returns whether a snapshot is due.
+    fn review(
+        slot: &mut Option<Box<Self>>,
+        context: &Context<'_>,
+        stream: &Stream,
+        raft: &Raft,
+    ) -> bool {
+        let Some(lags_at) = LogMemory::lagging_at(raft, context) else {
+            *slot = None;
+            return false;
+        };
+        let (after, applied) = (context.now + RELIEF_PAUSE, stream.applied());
+        let relief =
+            slot.get_or_insert_with(|| Box::new(Self { lags_at, after, applied, removals: 0 }));
+        if context.now < relief.after {
+            return false;
         }
-        is_due
+        relief.after = after;
+        let is_full = replace(&mut relief.lags_at, lags_at) == lags_at;
+        let is_stuck =
+            replace(&mut relief.applied, applied) == applied && raft.last_index() > applied;
+        let removals = stream.index().removals();
+        is_full
+            && (replace(&mut relief.removals, removals) != removals
+                || is_stuck && raft.compactable().bytes > 0)
     }
 }
 
@@ -43,8 +68,12 @@ impl Group {
     /// Starts a snapshot when the log has grown enough, and tries again when it has grown by the
     /// same amount. Log catchups in progress delay it for a while.
     pub(super) fn compact_log(&mut self, context: &mut Context<'_>) {
-        if let (true, StateMachine::Stream(stream)) = (self.in_memory, &self.machine) {
-            self.compaction_requested |= self.relief.is_due(context.now, stream, &self.member.raft);
+        if let StateMachine::Stream(stream) = &self.machine
+            && self.in_memory
+            && context.pace.allowed.has_budget()
+        {
+            self.compaction_requested |=
+                Relief::review(&mut self.relief, context, stream, &self.member.raft);
         }
         if self.compaction_requested
             && self.stream().is_none_or(Stream::is_current)

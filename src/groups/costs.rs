@@ -23,6 +23,8 @@ pub(super) const RECORD: u64 = 192;
 pub(super) const MIN_ROWS: u64 = 2048;
 pub(super) const MIN_RECORDS: u64 = 256;
 
+const PROMISE: u64 = 64 << 10;
+
 /// The parts in which a group can hold memory.
 const PARTS: [Part; 12] = [
     Part::Streams,
@@ -46,6 +48,8 @@ pub(super) struct Cost {
     parts: [u64; PARTS.len()],
     records: u64,
     changes: u64,
+    /// The whole reservation of a stream, in units of [`PROMISE`].
+    promised: u32,
     is_large_stream: bool,
     is_long_log: bool,
     has_short_window: bool,
@@ -58,6 +62,8 @@ pub(crate) struct Held {
     /// Two pieces of [`Part::Logs`]: the records, and the changes that wait for a store.
     pub(crate) records: u64,
     pub(crate) changes: u64,
+    /// The whole reservations of the streams, whatever they hold of them.
+    pub(super) promised: u64,
     /// The streams and the logs that are above their minimum, and so share the room for indexes.
     pub(super) large_streams: u64,
     pub(super) long_logs: u64,
@@ -93,6 +99,8 @@ impl Cost {
                 // Most of a large snapshot is ids.
                 parts[Part::Ids] = snapshot;
                 crate::stream::costs::add(stream, &mut parts);
+                cost.promised =
+                    crate::stream::costs::reservation(stream.config()).div_ceil(PROMISE) as u32;
                 cost.changes = stream.contents.store.bytes();
                 cost.is_large_stream = !group.in_memory && stream.index().messages() > MIN_ROWS;
                 cost.has_short_window = stream.contents.window.is_short();
@@ -130,6 +138,11 @@ impl Held {
         for (at, part) in PARTS.into_iter().enumerate() {
             change(&mut self.parts[part], before.parts[at], now.parts[at]);
         }
+        change(
+            &mut self.promised,
+            u64::from(before.promised) * PROMISE,
+            u64::from(now.promised) * PROMISE,
+        );
         change(&mut self.records, before.records, now.records);
         change(&mut self.changes, before.changes, now.changes);
         change(&mut self.large_streams, before.is_large_stream.into(), now.is_large_stream.into());
@@ -150,6 +163,7 @@ impl Add for Held {
             parts: self.parts + other.parts,
             records: self.records + other.records,
             changes: self.changes + other.changes,
+            promised: self.promised + other.promised,
             large_streams: self.large_streams + other.large_streams,
             long_logs: self.long_logs + other.long_logs,
             short_windows: self.short_windows + other.short_windows,
@@ -165,6 +179,7 @@ impl Sub for Held {
             parts: self.parts - other.parts,
             records: self.records - other.records,
             changes: self.changes - other.changes,
+            promised: self.promised - other.promised,
             large_streams: self.large_streams - other.large_streams,
             long_logs: self.long_logs - other.long_logs,
             short_windows: self.short_windows - other.short_windows,

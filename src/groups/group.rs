@@ -58,7 +58,7 @@ pub(crate) struct Group {
     pub(super) snapshot_tried: u64,
     /// See [`Event::CompactLog`](crate::event::Event::CompactLog).
     pub(super) compaction_requested: bool,
-    pub(super) relief: Relief,
+    pub(super) relief: Option<Box<Relief>>,
     pub(super) renewal: Renewal,
     /// The bytes of messages that a consumer's dispatcher held after its last turn.
     pub(crate) delivery_bytes: u64,
@@ -175,7 +175,10 @@ impl Group {
         }
         raft.set_founding(founding);
         match machine {
-            StateMachine::Stream(_) => raft.keeps_messages_apart(),
+            StateMachine::Stream(_) => {
+                raft.keeps_messages_apart();
+                raft::LogMemory::allow_ids(&mut raft);
+            }
             StateMachine::Meta(_) => raft.names_what_may_go(),
             StateMachine::Plain(_) | StateMachine::Consumer(_) => {}
         }
@@ -192,7 +195,7 @@ impl Group {
             snapshot_requests: Vec::new(),
             snapshot_tried: 0,
             compaction_requested: false,
-            relief: Relief::default(),
+            relief: None,
             renewal: Renewal::Done,
             delivery_bytes: 0,
             info,
@@ -692,7 +695,8 @@ impl Group {
                 .contents
                 .follow_snapshot(context, raft::LogMemory::snapshot_data(&mut self.member.raft));
             if stream.config().storage == StorageType::Memory {
-                let is_reserved = crate::stream::costs::is_provided_for(stream);
+                let is_reserved = !context.pace.allowed.is_overbooked
+                    && crate::stream::costs::is_provided_for(stream);
                 stream.contents.is_reserved = is_reserved;
                 raft::LogMemory::set_reserved(&mut self.member.raft, is_reserved);
             }

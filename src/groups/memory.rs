@@ -118,8 +118,11 @@ impl Memory {
 
     /// The ledger of the whole process, if the node holds `all`.
     pub(crate) fn ledger_with(&self, all: &Held) -> Ledger {
-        let mut ledger = self.ledger;
-        ledger.set_all(all.parts + self.of_driver + self.of_listener);
+        let (mut ledger, mut held) = (self.ledger, all.parts + self.of_driver + self.of_listener);
+        if self.is_overbooked(&held) {
+            held[Part::Reserved] = 0;
+        }
+        ledger.set_all(held);
         ledger
     }
 
@@ -129,7 +132,7 @@ impl Memory {
 
     /// What the meta leader must know to place replicas here; `None` without a budget.
     pub(crate) fn headroom(&self) -> Option<Headroom> {
-        Headroom::of(&self.ledger)
+        Headroom::of(&self.ledger, self.of_groups.promised + self.elsewhere.promised)
     }
 
     /// The limits that apply to each group now.
@@ -199,11 +202,16 @@ impl Memory {
             return;
         }
         let all = self.own() + self.elsewhere;
-        let of_node = all.parts + self.of_driver;
+        let mut of_node = all.parts + self.of_driver;
+        let is_overbooked = self.is_overbooked(&of_node);
+        if is_overbooked {
+            of_node[Part::Reserved] = 0;
+        }
         let has_moved = self.ledger.set_all(of_node + self.of_listener);
         if replace(&mut self.is_stale, false) || has_moved {
             *allowed = self.allowances(&all, configured);
         }
+        allowed.is_overbooked = is_overbooked;
         let ledger = &self.ledger;
         let spare = configured.log_cache.get().saturating_mul(2);
         allowed.spares_records = all.records <= spare.min(ledger.first_limit(Part::Recent));
@@ -213,7 +221,8 @@ impl Memory {
         let share = |part: Part, min: u64| {
             Some(Share { used: ledger.held()[part], max: ledger.first_limit(part).max(min) })
         };
-        allowed.reads = share(Part::Reads, 0);
+        // What consumers read moves on to the output, and then cannot be slowed any more.
+        allowed.reads = share(Part::Reads, 0).map(|reads| Share { max: reads.max / 4, ..reads });
         allowed.batches = share(Part::Batches, MIN_SHARE);
         allowed.messages = share(Part::Messages, 0);
         if let (Some(announced), Some(out)) = (&mut self.announced, listener) {
@@ -228,6 +237,15 @@ impl Memory {
             self.is_short = !self.is_short;
             self.derive_limits(configured);
         }
+    }
+
+    /// Whether the streams in memory have reserved more than the budget could ever hold, as after a start
+    /// with a smaller one. Their reservations are then void.
+    fn is_overbooked(&self, held: &Holdings) -> bool {
+        let max = self.ledger.max_data().saturating_sub(self.ledger.held()[Part::Process]);
+        held[Part::Reserved] > 0
+            && held[Part::Reserved].saturating_add(held[Part::Messages])
+                > max.saturating_add(self.ledger.floor())
     }
 
     /// The allowances that change only with the ledger's limits.

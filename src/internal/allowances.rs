@@ -24,6 +24,8 @@ pub(crate) struct Allowances {
     pub(crate) full: u32,
     /// Whether the messages in memory exceed their limit so far that followers take no more.
     pub(crate) is_exhausted: bool,
+    /// Whether the reservations of the streams in memory do not fit, and are void.
+    pub(crate) is_overbooked: bool,
     /// The bytes that a snapshot may take for message ids; `None` without a budget.
     pub(crate) snapshot_ids: Option<u64>,
     /// The size beyond which a read for clients waits for memory; `None` without a budget.

@@ -92,6 +92,11 @@ impl Fitness {
             && self.peers.values().all(|it| it.revision >= Some(revision))
     }
 
+    /// Whether one peer is known to have a revision.
+    pub(crate) fn has_revision(&self, peer: PeerId, revision: Revision) -> bool {
+        self.peers.get(&peer).is_some_and(|peer| peer.revision >= Some(revision))
+    }
+
     pub(crate) fn unfit_peers(&self) -> impl Iterator<Item = (PeerId, Unfit)> {
         self.peers.iter().filter_map(|(id, peer)| Some((*id, peer.unfit()?)))
     }

@@ -528,7 +528,10 @@ impl Raft {
         follower.catchup = Some(active);
         self.cancelled = None;
         if phase == Phase::OwnDisk {
-            let what = "log catchup is waiting for the local disk".into();
+            let what = match waits && self.room.medium == super::room::Medium::Memory {
+                true => "log catchup is waiting for room in the memory budget (max_memory)".into(),
+                false => "log catchup is waiting for the local disk".into(),
+            };
             return context.out.report(self.group, Report::Catchup(what));
         }
         context.out.subscribe(self.group, inbox.clone());

@@ -2,6 +2,7 @@
 
 use super::room::Medium;
 use super::{Follower, Raft};
+use crate::context::Context;
 use crate::ids::Index;
 
 /// The memory of one member's log, in bytes.
@@ -29,15 +30,21 @@ impl LogMemory {
         }
     }
 
+    /// Declares that a member's snapshots are those of a stream.
+    pub(crate) const fn allow_ids(raft: &mut Raft) {
+        raft.snapshots.may_have_ids = true;
+    }
+
     /// The copy of the last snapshot's data that a member keeps for its followers. Its state machine may
     /// remove what no follower needs any more.
     pub(crate) const fn snapshot_data(raft: &mut Raft) -> Option<&mut bytes::Bytes> {
         raft.snapshots.data_mut()
     }
 
-    /// Whether this member leads a follower that is nearly full.
-    pub(crate) fn has_full_follower(raft: &Raft) -> bool {
-        raft.state.leader().is_some_and(|leader| leader.peers.values().any(|peer| peer.disk_full))
+    /// The end of the shortest log among the followers that respond and lack committed records.
+    pub(crate) fn lagging_at(raft: &Raft, context: &Context<'_>) -> Option<Index> {
+        let peers = raft.state.leader()?.peers.values().filter(|peer| peer.is_reachable(context));
+        peers.map(|peer| peer.matched).min().filter(|matched| *matched < raft.log.commit())
     }
 
     /// The number of records in the log.

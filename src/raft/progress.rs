@@ -51,7 +51,7 @@ impl Progress {
     }
 
     /// Whether the last contact was less than three heartbeats ago.
-    fn is_reachable(&self, context: &Context<'_>) -> bool {
+    pub(super) fn is_reachable(&self, context: &Context<'_>) -> bool {
         self.last_contact.is_some_and(|at| context.now.since(at) < context.timers.heartbeat * 3)
     }
 

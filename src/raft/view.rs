@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::{Log, Membership, Position, Subjects};
 use crate::ids::{GroupId, GroupName, Index, PeerId, Term};
 use crate::internal::allowances::Allowances;
+use crate::internal::fitness::Fitness;
 use crate::limits::{Limits, Timers};
 use crate::outbox::Outbox;
 use crate::random::Random;
@@ -49,6 +50,7 @@ pub(crate) struct Env<'a> {
     pub(crate) now: Time,
     pub(crate) limits: &'a Limits,
     pub(crate) allowed: &'a Allowances,
+    pub(crate) fitness: &'a Fitness,
     pub(crate) timers: &'a Timers,
     pub(crate) random: &'a mut Random,
     pub(crate) out: &'a mut Outbox,
@@ -62,6 +64,7 @@ macro_rules! lend {
             now: $context.now,
             limits: $context.limits,
             allowed: &$context.pace.allowed,
+            fitness: &$context.pace.fitness,
             timers: $context.timers,
             random: $context.random,
             out: $context.out,

@@ -17,7 +17,8 @@ const PROMISED_SIZE: u64 = 116;
 /// The memory that `bytes` of a stream take if its messages have the promised size.
 fn with_overhead(bytes: u64, max_messages: Option<u64>) -> u64 {
     let messages = bytes.div_ceil(PROMISED_SIZE).min(max_messages.unwrap_or(u64::MAX));
-    bytes.saturating_add(messages.saturating_mul(MESSAGE_OVERHEAD))
+    // No machine has more, and the sum over many streams must not overflow.
+    bytes.saturating_add(messages.saturating_mul(MESSAGE_OVERHEAD)).min(1 << 46)
 }
 
 /// The `max_bytes` of a stream in memory that discards old messages. It must reach that size, or it

@@ -543,7 +543,6 @@ impl Stream {
             return false;
         }
         let Some(data) = self.state_snapshot(context) else { return false };
-        self.contents.check_snapshot_of_ids(context, &self.peers.members);
         self.contents.persist_schedules_now(context.out, context.now);
         self.contents.write_mark(context.out);
         let through = self.contents.store.sync(context.out);

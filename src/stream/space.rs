@@ -87,10 +87,10 @@ impl NoSpace {
     /// How long the replica waits before it tries again.
     pub(super) const fn retry_delay(self, context: &Context<'_>) -> Duration {
         match self {
-            Self::Full { .. } | Self::OverCapacity { .. } | Self::OverBudget { .. } => {
-                context.timers.catchup_silence
+            Self::Full { .. } | Self::OverCapacity { .. } => context.timers.catchup_silence,
+            Self::Counting | Self::DiskFull | Self::OverBudget { .. } => {
+                context.timers.catchup_retry
             }
-            Self::Counting | Self::DiskFull => context.timers.catchup_retry,
         }
     }
 }

@@ -20,7 +20,6 @@ use crate::event::StoreMark;
 use crate::ids::{PeerId, Sequence};
 use crate::ledger::Part;
 use crate::time::{Time, WallClock};
-use crate::wire::control::Revision;
 use crate::wire::{ConfigureStream, ID_BYTES, MessageIds, Omitted};
 
 /// The time for which an expired id may stay in an idle stream, so that one step frees many. In nanoseconds.
@@ -28,8 +27,6 @@ const GRACE: i64 = 1_000_000_000;
 
 const NO_ROOM: &str = "they exceed the memory budget or `dedupe_ids`";
 const NOT_IN_SNAPSHOT: &str = "they did not fit into the snapshot from which it was restored";
-const NOT_READABLE: &str =
-    "a member that is down or not upgraded may be unable to read them in a snapshot";
 
 #[derive(Debug, Default)]
 pub(crate) struct Window {
@@ -110,7 +107,8 @@ impl Contents {
         self.window.short_until = self.window.short_until.max(Some(until));
     }
 
-    /// Appends the newest ids that fit to a snapshot, if all other members can read them.
+    /// Appends the newest ids that fit to a snapshot. Raft leaves them out for a member that cannot read
+    /// them, and a node that does not watch its peers knows of none that can.
     pub(super) fn encode_ids(
         &self,
         context: &Context<'_>,
@@ -119,7 +117,7 @@ impl Contents {
     ) {
         let (now, limits) = (context.wall_time().as_timestamp(), context.limits);
         let count = self.dedupe.current(now).count();
-        if count == 0 || !context.pace.fitness.have_revision(others, Revision::MESSAGE_IDS) {
+        if count == 0 || !context.pace.fitness.is_watched && !others.is_empty() {
             return;
         }
         let max_bytes = limits.snapshot.min(limits.peer_message).get() / 2;
@@ -144,19 +142,6 @@ impl Contents {
         MessageIds::encode(inherited.or(omitted), self.dedupe.current(now).skip(skipped), buffer);
     }
 
-    /// Reports if a snapshot must leave out the ids of removed messages, because of another member.
-    pub(super) fn check_snapshot_of_ids(&mut self, context: &mut Context<'_>, others: &[PeerId]) {
-        let fitness = &context.pace.fitness;
-        if !fitness.is_watched || fitness.have_revision(others, Revision::MESSAGE_IDS) {
-            return;
-        }
-        let ids = self.dedupe.current(context.wall_time().as_timestamp());
-        let removed = ids.rev().find(|id| !self.index.contains(id.sequence));
-        if let Some(timestamp) = removed.map(|id| id.timestamp) {
-            self.shorten_window(context, timestamp, NOT_READABLE);
-        }
-    }
-
     /// Takes the ids of a snapshot that is being installed.
     pub(super) fn install_ids(&mut self, context: &Context<'_>, snapshot: &Bytes) {
         let Some(ids) = ConfigureStream::message_ids(snapshot) else { return };
@@ -177,24 +162,23 @@ impl Contents {
             self.install_ids(context, snapshot);
         }
         self.window.is_in_snapshot |= !self.dedupe.is_empty();
-        if self.dedupe.is_empty()
-            && take(&mut self.window.is_in_snapshot)
-            && ConfigureStream::message_ids(snapshot).is_some()
-        {
-            let (entry, state) = ConfigureStream::split(snapshot);
-            *snapshot = [entry.unwrap_or_default(), state].concat().into();
+        if self.dedupe.is_empty() && take(&mut self.window.is_in_snapshot) {
+            *snapshot = ConfigureStream::without_message_ids(snapshot);
         }
     }
 
     /// Takes the ids from records that a start has read.
-    pub(crate) fn recall_ids(&mut self, context: &Context<'_>, records: &[Bytes]) {
+    pub(crate) fn recall_ids(&mut self, context: &mut Context<'_>, records: &[Bytes]) {
         let Some(logged) = &mut self.window.logged else { return };
         let since = context.wall_time().as_timestamp().saturating_sub(self.dedupe.end_of(0));
         for record in records {
-            if logged.read(record, since, context.limits) {
-                logged.stored().for_each(|id| self.dedupe.recall(id));
-                return self.window.logged = None;
+            let is_last = logged.read(record, since, context.limits);
+            logged.take_stored(is_last).for_each(|id| self.dedupe.recall(id));
+            if is_last {
+                self.window.logged = None;
+                break;
             }
         }
+        self.review_window(context);
     }
 }

@@ -186,7 +186,7 @@ fn busy_streams_and_their_catchups_share_one_budget() {
         servers.peak / MIB
     });
     // Half of the free memory.
-    assert!(peaks[0] > 64 && peaks[1] <= 28, "{peaks:?} MiB");
+    assert!(peaks[0] > 64 && peaks[1] <= 24, "{peaks:?} MiB");
 }
 
 #[test]
@@ -260,14 +260,31 @@ fn consumers_of_large_messages_take_turns_within_the_budget() {
         servers.wait(fsync);
         // Each delivery is held until its fsync ends.
         let count = servers.received("in.*").len();
-        assert!(count <= 28, "{count} at once");
+        assert!(count <= 8, "{count} at once");
         delivered += count;
         peak = peak.max(MemoryUse::of(servers.node(0)).buffers.get());
     }
     assert_eq!(delivered, CONSUMERS * 3);
-    // Half of the free memory.
-    assert!((6 * MIB..7 * MIB + MIB / 4).contains(&peak), "{peak}");
+    assert!((MIB / 2..2 * MIB).contains(&peak), "{peak}");
     assert_eq!(MemoryUse::of(servers.node(0)).buffers.get(), 0);
+}
+
+#[test]
+fn consumers_whose_clients_are_gone_pass_their_turns_on_at_once() {
+    let mut servers = serving_within_budget();
+    rig::ok(servers.js_publish("S", &"x".repeat(256 << 10)));
+    servers.listen("gone.*", "");
+    servers.listen("in", "");
+    servers.client_event(0, ClientEvent::Room(ByteCount::new(0)));
+    let gone = (0..40).map(|it| format!("gone.{it}"));
+    for (it, inbox) in gone.chain(["in".into()]).enumerate() {
+        servers.js_consumer("S", &format!("C{it}"), json!({}));
+        servers.client_send(&format!("$JS.API.CONSUMER.MSG.NEXT.S.C{it}"), &inbox, "", "1");
+    }
+    servers.unlisten("gone.*", "");
+    servers.client_event(0, ClientEvent::Room(ByteCount::new(8 * MIB)));
+    servers.wait(Duration::from_millis(200));
+    assert_eq!(servers.received("in").len(), 1);
 }
 
 #[test]
@@ -311,9 +328,7 @@ fn large_messages_wait_for_room_in_the_clients_output_and_small_ones_pass() {
             servers.client_event(0, ClientEvent::Room(ByteCount::new(1)));
             servers.wait(SECOND / 100);
             let count = servers.received("in.*").iter().filter(|it| !it.payload.is_empty()).count();
-            // Consumers read as much as the ledger allows, and gets no more than the room.
-            let max = if subject.starts_with("CONSUMER") { CLIENTS } else { 8 };
-            assert!((1..=max).contains(&count), "{subject}: {count} after {answered}");
+            assert!((1..=8).contains(&count), "{subject}: {count} after {answered}");
             answered += count;
         }
     }

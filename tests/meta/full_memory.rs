@@ -143,6 +143,26 @@ fn a_stream_that_discards_old_messages_is_created_only_if_it_can_reach_its_size(
     servers.js_create(ring("R", 4 * MIB));
     assert_names_budget(&servers.js("STREAM.UPDATE.R", &ring("R", 6 * MIB).to_string()));
     assert_names_budget(&servers.js("STREAM.CREATE.T", &ring("T", 2 * MIB).to_string()));
+    ok(servers.js("STREAM.DELETE.R", ""));
+
+    // Creations that the server has not yet reported count too, beside its other data.
+    occupy(&mut servers, 0, 5 * MIB);
+    servers.listen("created", "");
+    for name in ["A", "B"] {
+        servers.client_queue(
+            &format!("$JS.API.STREAM.CREATE.{name}"),
+            "created",
+            "",
+            &ring(name, 2 * MIB).to_string(),
+        );
+    }
+    servers.wait(SECOND);
+    let created =
+        servers.received("created").iter().filter(|it| nats::json(it)["error"].is_null()).count();
+    assert_eq!(created, 1);
+    ok(servers.js("STREAM.DELETE.A", ""));
+    occupy(&mut servers, 0, 0);
+    servers.js_create(ring("R", 4 * MIB));
 
     // Another stream cannot take what is reserved.
     servers.js_create(json!({ "name": "M", "storage": "memory" }));
@@ -155,6 +175,19 @@ fn a_stream_that_discards_old_messages_is_created_only_if_it_can_reach_its_size(
     }
     let state = ok(servers.js("STREAM.INFO.R", ""))["state"].take();
     assert_eq!((&state["messages"], &state["last_seq"]), (&json!(4 * MIB / 117), &json!(50_000)));
+}
+
+#[test]
+fn a_reservation_from_a_larger_budget_neither_blocks_others_nor_exceeds_the_budget() {
+    let mut servers = Servers::serving(1);
+    servers.js_create(json!({ "name": "R", "storage": "memory", "max_bytes": 100 * MIB }));
+    servers.js_create(json!({ "name": "M", "storage": "memory" }));
+    servers.servers[0].setup.as_mut().unwrap().memory_budget = Some(ByteCount::new(BUDGET));
+    servers.restart_as_they_are();
+    ["R", "M"].into_iter().for_each(|name| _ = servers.await_stream_leader(name));
+    (0..50).for_each(|_| _ = ok(publish(&mut servers, "M", "", 100_000)));
+    let stored = until_refused(200, |_| publish(&mut servers, "R", "", 100_000));
+    assert!((70..80).contains(&stored), "{stored}");
 }
 
 #[test]
@@ -178,4 +211,28 @@ fn a_full_follower_falls_behind_and_the_leader_refuses_once_no_quorum_has_room()
         ok(publish(&mut servers, "M", "", 100_000));
         servers.wait_for("all replicas", |servers| servers.is_replicated("M", 3, 1));
     }
+}
+
+#[test]
+fn a_purge_commits_with_a_follower_that_is_full_and_far_behind() {
+    let mut servers = with_budget(3);
+    servers.js_create(json!({ "name": "M", "storage": "memory", "num_replicas": 3 }));
+    let (leader, _) = servers.await_stream_leader("M");
+    let [full, other] = servers.others(leader)[..] else { panic!("two followers") };
+    occupy(&mut servers, full, BUDGET);
+    (0..20).for_each(|_| _ = ok(publish(&mut servers, "M", "", 100_000)));
+    servers.stop(other);
+    servers.client_send("$JS.API.STREAM.PURGE.M", "purged", "", "");
+    servers.wait_for("the purge", |servers| servers.stored(leader, "M") == Some(0));
+}
+
+#[test]
+fn a_full_bucket_with_a_history_takes_the_deletion_of_a_key() {
+    let mut servers = with_budget(1);
+    servers.js_create(
+        json!({ "name": "K", "subjects": ["K.>"], "storage": "memory", "max_msgs_per_subject": 5 }),
+    );
+    until_refused(200, |number| publish(&mut servers, &format!("K.{number}"), "", 100_000));
+    ok(publish(&mut servers, "K.0", "KV-Operation: DEL", 0));
+    assert_names_budget(&publish(&mut servers, "K.0", "KV-Operation: DEL", 100_000));
 }

@@ -1,6 +1,6 @@
 //! A message id is known for its whole duplicate window, or the server says that it is not.
 
-use jetwake::ids::ByteCount;
+use jetwake::ids::{ByteCount, GroupName};
 use jetwake::ledger::Part;
 use jetwake::status::MemoryUse;
 use jetwake::time::Duration;
@@ -152,16 +152,27 @@ fn a_window_that_a_limit_shortens_is_reported_once_and_for_as_long_as_it_is_shor
 }
 
 #[test]
-fn a_snapshot_has_no_ids_while_a_member_could_not_read_them() {
-    let mut servers = Servers::serving(3);
-    servers.without_revision.insert(2);
-    create(&mut servers, json!({ "max_msgs": 1 }));
-    servers.wait(Duration::from_secs(5));
-    ["a", "b"].into_iter().for_each(|id| _ = ok(publish(&mut servers, id)));
-    servers.ask(0, servers.group(0, "S").unwrap(), Request::Snapshot);
-    assert!(
-        matches!(&servers.short_windows[..], [only] if only.contains("not upgraded")),
-        "{:?}",
-        servers.short_windows
-    );
+fn a_snapshot_keeps_its_ids_while_a_member_is_down_and_loses_them_only_for_an_earlier_release() {
+    for is_upgraded in [true, false] {
+        let mut servers = Servers::serving(3);
+        create(&mut servers, json!({ "max_msgs": 1 }));
+        servers.stop(2);
+        servers.restart_each([0, 1]);
+        servers.await_stream_leader("S");
+        ["a", "b"].into_iter().for_each(|id| _ = ok(publish(&mut servers, id)));
+        for at in 0..2 {
+            servers.ask(at, servers.group(at, "S").unwrap(), Request::Snapshot);
+        }
+        servers.restart_each([0, 1]);
+        servers.await_stream_leader("S");
+        assert_eq!(publish(&mut servers, "a")["duplicate"], true);
+
+        servers.without_revision.extend((!is_upgraded).then_some(2));
+        servers.start(2);
+        servers.wait_for("all replicas", |servers| servers.is_replicated("S", 3, 1));
+        let name = servers.assigned(2, "S").unwrap().group.name;
+        let log = servers.disk(2).log(&GroupName::new(name).unwrap()).unwrap();
+        let file = &log.snapshot.as_ref().unwrap().file;
+        assert_eq!(file.windows(2).any(|pair| pair == [b'\n', 252]), is_upgraded);
+    }
 }

@@ -192,7 +192,7 @@ impl Router {
         self.write_info(id);
         if self.counters.clients > self.limits.max_connections {
             self.fail(id, TOO_MANY_CLIENTS);
-        } else if self.memory.ledger.is_over(Part::Connections) {
+        } else if self.memory.refuses_clients() {
             self.fail(id, NO_ROOM_FOR_CLIENT);
         }
         self.memory.count_connections(self.counters.clients);

@@ -157,6 +157,9 @@ impl Router {
     pub(crate) fn relieve(&mut self, id: ConnectionId) {
         let connection = &mut self.connections[id.0];
         if take(&mut connection.is_congested) {
+            if connection.route().is_some() {
+                self.memory.rooms.note_drained(id);
+            }
             self.release_senders(id);
         }
     }

@@ -216,7 +216,13 @@ pub(crate) fn respond(router: &mut Router) {
     }
     while let Some(Ask { space, inbox, route, .. }) = router.memory.credits.ready.pop_front() {
         match route {
-            None => router.alert_node(space, ClientEvent::Credit(inbox)),
+            None => {
+                // If the client's route is congested, the node hears so before the credit, and pauses.
+                let mut entries = Vec::new();
+                router.table.matching(space, &inbox, &mut entries);
+                entries.into_iter().for_each(|entry| router.review_congestion(entry));
+                router.alert_node(space, ClientEvent::Credit(inbox));
+            }
             // The ID of a route that has closed may now be another connection's.
             Some(id) if router.routes.values().any(|open| *open == id) => {
                 router.write_frame(id, &Frame::Credit(space, &inbox));

@@ -378,6 +378,9 @@ impl Router {
             }
         };
         if is_from_jetstream && self.connections[id.0].is_congested {
+            if self.limits.memory_budget.is_some() && self.connections[id.0].route().is_some() {
+                self.memory.rooms.note_filled(space, id);
+            }
             let strain = self.table.entries[entry].strain;
             if !strain.everywhere || !strain.blocked && self.is_overfull(id, space) {
                 self.review_congestion(entry);

@@ -163,6 +163,12 @@ impl ClientMemory {
         self.hold(Part::Requests, self.queued as u64 + self.backlog);
     }
 
+    /// The connections get several floors, because an operator needs one to remove data.
+    pub(crate) fn refuses_clients(&self) -> bool {
+        self.ledger.is_over(Part::Connections)
+            && self.own[Part::Connections] / 4 >= self.ledger.floor()
+    }
+
     pub(crate) fn count_connections(&mut self, clients: usize) {
         self.hold(Part::Connections, clients as u64 * CONNECTION);
     }

@@ -2,7 +2,7 @@
 //!
 //! A slow client pauses only its own deliveries, and by then it holds a whole message. Many such clients
 //! would exceed the budget together. So while an account's clients on any node have too much of
-//! JetStream's output unwritten, that output is *rationed*: each large message needs a
+//! JetStream's output unwritten, or it fills a route, that output is *rationed*: each large message needs a
 //! [credit](crate::credits).
 //!
 //! Invariant: a node that has used up its room, or has lost it, gets a new one once no node is full.
@@ -39,6 +39,8 @@ struct Account {
     is_full: bool,
     /// The routes to the nodes on which it is full.
     full_routes: SortedSet<ConnectionId>,
+    /// The congested routes that have its deliveries.
+    filled_routes: SortedSet<ConnectionId>,
     grant: Grant,
 }
 
@@ -72,7 +74,7 @@ impl Account {
         if replace(&mut self.is_full, is_full) != is_full {
             return Some(News::Full(is_full));
         }
-        if is_full || !self.full_routes.is_empty() {
+        if is_full || !self.full_routes.is_empty() || !self.filled_routes.is_empty() {
             let before = replace(&mut self.grant, Grant::Withheld);
             return (before != Grant::Withheld).then_some(News::ForNode(ClientEvent::Rationed));
         }
@@ -136,6 +138,26 @@ impl Rooms {
             routes.remove(&route);
         }
         self.changed.insert(space);
+    }
+
+    /// Notes a delivery on a congested route. Each reader behind that would otherwise add a whole message
+    /// before it is paused.
+    pub(crate) fn note_filled(&mut self, space: Space, route: ConnectionId) {
+        let account = self.accounts.entry(space).or_default();
+        if account.filled_routes.insert(route) {
+            // The node hears anew that it is rationed, which voids the credits that it has.
+            account.grant = Grant::Used;
+            self.changed.insert(space);
+        }
+    }
+
+    /// Notes that a route has drained, or is gone.
+    pub(crate) fn note_drained(&mut self, route: ConnectionId) {
+        for (space, account) in &mut self.accounts {
+            if account.filled_routes.remove(&route) {
+                self.changed.insert(*space);
+            }
+        }
     }
 
     pub(crate) fn forget_route(&mut self, route: ConnectionId) {

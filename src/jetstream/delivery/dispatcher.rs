@@ -321,6 +321,13 @@ impl Dispatcher {
     /// unless memory is scarce.
     fn release_queues(&mut self, turn: &Turn<'_>, stop: Stop) {
         let (now, supply) = (turn.context.now, Supply::of(turn.context.pace, turn.context.out));
+        if self.demand() == 0
+            && let Some(reader) = &mut self.reader
+            && !turn.shared.reads.lets_keep(supply, reader.next_size())
+        {
+            // Its requests have ended during the read, and others need the memory.
+            reader.drop_messages();
+        }
         let is_due = self.release_at.take_if(|due| *due <= now).is_some();
         if is_due || stop == Stop::Drained || turn.shared.reads.is_scarce(supply) {
             self.outgoing.release_memory();

@@ -183,7 +183,12 @@ impl Reader {
         }
     }
 
-    fn drop_messages(&mut self) {
+    /// The payload size of the next buffered message, or zero.
+    pub(super) fn next_size(&self) -> u64 {
+        self.again.front().or(self.ahead.front()).map_or(0, |next| next.payload.len() as u64)
+    }
+
+    pub(super) fn drop_messages(&mut self) {
         self.ahead = VecDeque::new();
         self.again = VecDeque::new();
         self.bytes = 0;

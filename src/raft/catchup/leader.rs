@@ -25,6 +25,8 @@ use crate::raft::window::Window;
 use crate::raft::{Env, Load, Loads, Position, View, send_to};
 use crate::subject::{self, Subject};
 use crate::time::Time;
+use crate::wire::ConfigureStream;
+use crate::wire::control::Revision;
 use crate::wire::resend::{Delivery, Echo, Resend, Span};
 use crate::wire::{AppendEntry, AppendEntryBuilder, EntryKind, SnapshotRequest};
 
@@ -263,6 +265,9 @@ impl CatchupSender<'_, '_> {
     /// Encodes a snapshot as one message, as nats-server does.
     fn encode(&self, InlineSnapshot { position, peer_state, data }: &InlineSnapshot) -> Bytes {
         let View { me, term, log, .. } = *self.env.view;
+        let lacks_ids = self.snapshots.may_have_ids
+            && !self.env.fitness.has_revision(self.peer, Revision::MESSAGE_IDS);
+        let data = if lacks_ids { &ConfigureStream::without_message_ids(data) } else { data };
         let entries = [(EntryKind::Snapshot, &data[..]), (EntryKind::PeerState, peer_state)];
         let builder = append_entry_of(&entries);
         builder.finish(me, term, log.commit(), position.term, position.index, Term::ZERO)

@@ -44,6 +44,8 @@ const MESSAGE_HEAD: u64 = 128;
 /// A member's current snapshot, and the work in progress on snapshots.
 #[derive(Debug)]
 pub(crate) struct Snapshots {
+    /// Whether they are a stream's, whose message ids an earlier release or a nats-server cannot read.
+    pub(super) may_have_ids: bool,
     group: GroupId,
     form: StateForm,
     /// The newest durable snapshot, or the leader's snapshot while it is being written.
@@ -236,7 +238,18 @@ impl Snapshots {
     pub(super) fn new(group: GroupId, form: StateForm) -> Self {
         let (current, task, last_checkpoint, to_restore, restore, incoming) = Default::default();
         let loads = Loads::default();
-        Self { group, form, current, task, last_checkpoint, to_restore, restore, incoming, loads }
+        Self {
+            group,
+            form,
+            may_have_ids: false,
+            current,
+            task,
+            last_checkpoint,
+            to_restore,
+            restore,
+            incoming,
+            loads,
+        }
     }
 
     pub(super) fn set_current(&mut self, snapshot: Option<Snapshot>) {

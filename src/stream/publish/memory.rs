@@ -34,7 +34,8 @@ impl Checks<'_> {
         } else {
             return Ok(());
         };
-        let is_reserved = self.in_flight() < reserved(self.config, self.contents);
+        let is_reserved =
+            !allowed.is_overbooked && self.in_flight() < reserved(self.config, self.contents);
         // Larger and larger replacements must end somewhere.
         let is_replacement = |evicted: u64| evicted >= size || !allowed.is_exhausted;
         if self.replaced.on_node
@@ -55,8 +56,15 @@ impl Checks<'_> {
     ) -> Result<(), ApiError> {
         let has = |name| header::field(fields, name).is_some();
         let checked = self.check_memory(context, subject, length);
-        // A rollup is how a client deletes a key or an object.
-        if checked.is_err() && self.contents.index.last_of(subject).is_some() && has(header::ROLLUP)
+        // A client deletes a key or an object with a rollup, or with a marker in the key's limited history.
+        let is_marker = || {
+            has("KV-Operation")
+                && length == fields.len() as u64
+                && self.config.max_msgs_per_subject > 0
+        };
+        if checked.is_err()
+            && self.contents.index.last_of(subject).is_some()
+            && (has(header::ROLLUP) || is_marker())
         {
             return Ok(());
         }

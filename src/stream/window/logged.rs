@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::event::StoreMark;
-use crate::ids::Sequence;
+use crate::ids::{Index, Sequence};
 use crate::limits::Limits;
 use crate::stream::dedupe::hash;
 use crate::stream::publish::header::Fields;
@@ -28,6 +28,7 @@ struct Proposed {
 
 #[derive(Debug)]
 struct Candidate {
+    record: Index,
     /// Its sequence is as if no message had failed before the first that was read.
     id: KnownId,
     /// A purge has moved the stream's end to just before this sequence.
@@ -40,6 +41,9 @@ pub(super) struct LoggedIds {
     /// Whether a record is unreadable, or not the one that the store has applied.
     is_doubtful: bool,
     candidates: Vec<Candidate>,
+    /// The record that is being read, and the highest commit index in any.
+    record: Index,
+    commit: Index,
     /// The open atomic batch.
     batch: (Bytes, Vec<Proposed>),
     /// The id of the last stored message, once that is known.
@@ -64,9 +68,20 @@ impl Proposed {
 
 impl LoggedIds {
     pub(super) fn new(mark: StoreMark) -> Self {
-        let (is_doubtful, candidates, batch, last_id, next, purged_before, failed) =
-            Default::default();
-        Self { mark, is_doubtful, candidates, batch, last_id, next, purged_before, failed }
+        let (is_doubtful, candidates, record, commit, batch) = Default::default();
+        let (last_id, next, purged_before, failed) = Default::default();
+        Self {
+            mark,
+            is_doubtful,
+            candidates,
+            record,
+            commit,
+            batch,
+            last_id,
+            next,
+            purged_before,
+            failed,
+        }
     }
 
     /// Reads the next record, and keeps the ids that are later than `since`. Returns whether that was the
@@ -78,6 +93,8 @@ impl LoggedIds {
         };
         let (index, StoreMark { applied, term, entries, .. }) =
             (entry.previous_index.next(), self.mark);
+        (self.record, self.commit) =
+            (index, self.commit.max(entry.commit.min(entry.previous_index)));
         self.is_doubtful |= index == applied && entry.term != term;
         let normal = entry.entries.views().filter(|(kind, _)| *kind == EntryKind::Normal);
         for ((_, data), before) in normal.zip(0..) {
@@ -147,19 +164,28 @@ impl LoggedIds {
         if let Some(hash) = message.id.filter(|_| message.timestamp > since) {
             let sequence = Sequence::new(self.next.get().saturating_sub(self.failed));
             let id = KnownId { hash, sequence, timestamp: message.timestamp };
-            self.candidates.push(Candidate { id, purged_before: self.purged_before });
+            self.candidates.push(Candidate {
+                record: self.record,
+                id,
+                purged_before: self.purged_before,
+            });
         }
     }
 
-    /// The ids of the stored messages, once all applied records are read.
-    pub(super) fn stored(&self) -> impl Iterator<Item = KnownId> {
-        let earlier = self.mark.failed.saturating_sub(self.failed);
-        let trusted = self.candidates.iter().filter(|_| !self.is_doubtful);
-        trusted.filter_map(move |Candidate { id, purged_before }| {
+    /// Takes the ids that are known to be those of stored messages. Before the last record, those are the
+    /// committed ones of a stream in which no message has failed.
+    pub(super) fn take_stored(&mut self, is_last: bool) -> impl Iterator<Item = KnownId> {
+        let count = match is_last {
+            true => self.candidates.len(),
+            false if self.mark.failed > 0 => 0,
+            false => self.candidates.partition_point(|candidate| candidate.record <= self.commit),
+        };
+        let (earlier, last) = (self.mark.failed.saturating_sub(self.failed), self.mark.last);
+        let is_trusted = !self.is_doubtful;
+        self.candidates.drain(..count).filter_map(move |Candidate { id, purged_before, .. }| {
             let sequence = Sequence::new(id.sequence.get().checked_sub(earlier)?);
-            let is_stored =
-                ((*purged_before).max(Sequence::new(1))..=self.mark.last).contains(&sequence);
-            is_stored.then_some(KnownId { sequence, ..*id })
+            let is_stored = (purged_before.max(Sequence::new(1))..=last).contains(&sequence);
+            (is_trusted && is_stored).then_some(KnownId { sequence, ..id })
         })
     }
 }

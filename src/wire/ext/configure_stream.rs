@@ -152,6 +152,17 @@ impl ConfigureStream {
         MessageIds::decode(&snapshot[Self::length_in(snapshot)..])
     }
 
+    /// A snapshot without its message ids.
+    pub(crate) fn without_message_ids(snapshot: &Bytes) -> Bytes {
+        let (entry, state) = Self::split(snapshot);
+        let entry = entry.unwrap_or_default();
+        if entry.len() + state.len() == snapshot.len() {
+            snapshot.clone()
+        } else {
+            [entry, state].concat().into()
+        }
+    }
+
     /// The length of the entry at the start of a snapshot; zero if there is none.
     fn length_in(snapshot: &[u8]) -> usize {
         if snapshot.first() != Some(&OP) {

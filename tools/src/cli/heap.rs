@@ -6,7 +6,7 @@
 use std::fs::File;
 use std::io::Seek;
 use std::mem::replace;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use jetwake_tokio::memory_budget::MemoryBudget;
 
@@ -39,8 +39,8 @@ pub(super) fn fit_to_budget(max_memory: Option<u64>) {
 /// Notices the end of a busy time by the processor time of the process.
 struct Activity {
     stat: File,
-    /// The time of the last look, and the clock ticks until then.
-    looked: Instant,
+    /// The time since the last look, and the clock ticks until then.
+    waited: Duration,
     ticks: u64,
     was_busy: bool,
 }
@@ -48,7 +48,7 @@ struct Activity {
 impl Activity {
     /// Whether the process was busy, and has now been nearly idle for [`QUIET`].
     fn has_ended(&mut self) -> Option<bool> {
-        if self.looked.elapsed() < QUIET {
+        if self.waited < QUIET {
             return Some(false);
         }
         self.stat.rewind().ok()?;
@@ -57,7 +57,7 @@ impl Activity {
         let times = text.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
         let ticks = times.filter_map(|field| field.parse::<u64>().ok()).sum();
         let is_busy = replace(&mut self.ticks, ticks) + BUSY_TICKS < ticks;
-        self.looked = Instant::now();
+        self.waited = Duration::ZERO;
         Some(replace(&mut self.was_busy, is_busy) && !is_busy)
     }
 }
@@ -69,7 +69,7 @@ fn trim_near(budget: u64) -> Option<()> {
     // It stays open, because clients may take every free descriptor.
     let mut status = File::open("/proc/self/status").ok()?;
     let stat = File::open("/proc/self/stat").ok()?;
-    let mut activity = Activity { stat, looked: Instant::now(), ticks: 0, was_busy: false };
+    let mut activity = Activity { stat, waited: Duration::ZERO, ticks: 0, was_busy: false };
     let mut lowest = 0;
     loop {
         let mut size = resident(&mut status)?;
@@ -80,7 +80,9 @@ fn trim_near(budget: u64) -> Option<()> {
         }
         lowest = lowest.min(size);
         let pause = near.saturating_sub(size).max(step) / FASTEST_GROWTH;
-        std::thread::sleep(Duration::from_millis(pause.clamp(10, 1000)));
+        let pause = Duration::from_millis(pause.clamp(10, 1000));
+        std::thread::sleep(pause);
+        activity.waited += pause;
     }
 }
 

@@ -21,7 +21,7 @@ fn with_budget(routers: usize, mib: usize) -> Mesh {
 
 #[test]
 fn output_may_take_half_of_the_free_memory_before_its_publishers_pause() {
-    for (of_node, allowed) in [(0, 15), (20 << 20, 5)] {
+    for (of_node, allowed) in [(0, 13), (16 << 20, 5)] {
         let mut mesh = with_budget(1, 32);
         mesh.perform(0, &ClientCommand::Holds(Part::Messages, ByteCount::new(of_node)));
         let [_, publisher] = ["SUB a 1|", ""].map(|first| mesh.client(0, first));
@@ -45,7 +45,7 @@ fn the_client_that_holds_most_is_closed_last_and_told_why() {
             mesh.say(publisher, &megabyte("a"));
             count += 1;
         }
-        assert_eq!((count, mesh.closed(small)), (29, None));
+        assert_eq!((count, mesh.closed(small)), (25, None));
         let output = String::from_utf8(Vec::from(taken).concat()).unwrap().replace("\r\n", "|")
             + &mesh.read(large);
         let whole = format!("MSG a 1 1000000|{}|", "x".repeat(1_000_000));
@@ -68,10 +68,11 @@ fn a_full_server_refuses_subscriptions_and_clients_beyond_their_floors_and_close
         "{count}: {error}"
     );
     mesh.client(0, "SUB inbox 1|");
-    let mut accepted =
-        (0..999).map(|_| (0, mesh.routers[0].accept(NOW, None, String::new()))).collect::<Vec<_>>();
+    let mut accepted = (0..2000)
+        .map(|_| (0, mesh.routers[0].accept(NOW, None, String::new())))
+        .collect::<Vec<_>>();
     accepted.retain(|client| mesh.closed(*client).is_none());
-    assert_eq!((accepted.len(), mesh.closed(client)), (254, None));
+    assert_eq!((accepted.len(), mesh.closed(client)), (1022, None));
 }
 
 #[test]
@@ -112,7 +113,7 @@ fn the_queues_towards_another_node_follow_the_budget() {
             let client = mesh.client(0, &publish);
             is_read(&mesh, client)
         };
-        assert_eq!((0..99).take_while(is_free).count(), 83, "7 MiB, and an excess of 1 MiB");
+        assert_eq!((0..99).take_while(is_free).count(), 73, "6 MiB, and an excess of 1 MiB");
         let frames = mesh.take(outbound);
         mesh.routers[1].receive(NOW, inbound.1, &frames);
         rounds += 1;
@@ -121,7 +122,7 @@ fn the_queues_towards_another_node_follow_the_budget() {
     // A change of the marks must not leave anyone stalled.
     let identity = mesh.routers[1].identity().clone();
     mesh.routers[1].reconfigure(identity, Limits::default());
-    assert_eq!((mesh.node_messages(1).len(), is_read(&mesh, inbound)), (84, true));
+    assert_eq!((mesh.node_messages(1).len(), is_read(&mesh, inbound)), (74, true));
 }
 
 #[test]
@@ -234,7 +235,7 @@ fn ask(mesh: &mut Mesh, at: usize, inbox: &'static str) {
 /// Two servers. The first has eight clients that each have a megabyte unwritten, which fills its half of
 /// the free memory.
 fn rationed() -> (Mesh, [At; 8]) {
-    let mut mesh = with_budget(2, 16);
+    let mut mesh = with_budget(2, 19);
     for at in 0..2 {
         mesh.node_subscribes(at, "a", "");
         assert_eq!(heard(&mut mesh, at), ["room"]);
@@ -302,4 +303,22 @@ fn slow_clients_take_turns_and_leave_the_last_room_to_the_others() {
     assert_eq!(heard(&mut mesh, 0), ["in.1"]);
     read_slowly(&mut mesh, 2);
     assert_eq!(heard(&mut mesh, 0), ["room", "in.0"]);
+}
+
+#[test]
+fn readers_behind_a_congested_route_pause_before_they_get_a_large_message() {
+    let mut mesh = with_budget(2, 256);
+    mesh.node_subscribes(1, "a", "");
+    mesh.client(0, "SUB in 1|SUB next 2|");
+    let [route, _] = mesh.routes.remove(0);
+    (0..10).for_each(|_| deliver(&mut mesh, "in"));
+    assert_eq!(heard(&mut mesh, 1), ["room", "rationed"]);
+    ask(&mut mesh, 1, "next");
+    let first = mesh.routers[1].node_event(0);
+    assert!(
+        matches!(&first, Some(ClientEvent::InterestCongested { subject, congested: true, .. }) if subject == "next"),
+        "{first:?}"
+    );
+    mesh.take(route);
+    assert_eq!(heard(&mut mesh, 1), ["next", "room"]);
 }

@@ -117,11 +117,11 @@ pub(super) fn check_budgets(
     let needed = reservation(config).saturating_sub(before);
     for peer in peers.iter().filter(|_| needed > 0) {
         let Some(room) = servers.get(peer).and_then(Headroom::reported_by) else { continue };
-        let hosted =
-            foresight.streams(&key.account).filter(|other| other.group.peers.contains(peer));
-        let reserved =
-            hosted.map(|other| reservation(&other.config)).fold(needed, u64::saturating_add);
-        if needed > room.messages || reserved > room.max_reserved {
+        let committed =
+            foresight.assignments.streams().filter(|(other, _)| other.account != key.account);
+        let streams =
+            foresight.streams(&key.account).chain(committed.map(|(_, other)| &other.assignment));
+        if !room.can_reserve(needed, peer, streams) {
             return Err(over_budget());
         }
     }
