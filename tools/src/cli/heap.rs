@@ -65,7 +65,8 @@ impl Activity {
 /// Returns the free pages to the system whenever the resident size has grown near the budget, and after
 /// a busy time.
 fn trim_near(budget: u64) -> Option<()> {
-    let (near, step) = (budget - budget / 8, budget / 64);
+    // A busy machine wakes this thread late, and the process can grow by an eighth meanwhile.
+    let (near, step) = (budget - budget / 4, budget / 64);
     // It stays open, because clients may take every free descriptor.
     let mut status = File::open("/proc/self/status").ok()?;
     let stat = File::open("/proc/self/stat").ok()?;
