@@ -195,15 +195,18 @@ impl Consumer {
     /// # Errors
     /// [`ConsumerError`]; the consumer must then halt.
     pub fn apply(&mut self, entry: &[u8], own: bool) -> Result<Option<Decided>, ConsumerError> {
-        let step = ConsumerOp::decode_copied(entry)?;
-        if let ConsumerOp::Unknown { op, .. } = step {
-            return Err(ConsumerError::Unknown(op.as_u8()));
-        }
-        self.note_released(&step);
+        let (step, rules) = match ConsumerOp::decode_copied(entry)? {
+            ConsumerOp::Unknown { op, .. } => return Err(ConsumerError::Unknown(op.as_u8())),
+            ConsumerOp::Removed { consumer, stream } => {
+                (ConsumerOp::Acks { consumer, stream }, self.rules.without_cumulative_acks())
+            }
+            step => (step, self.rules),
+        };
+        self.note_released(&step, rules.acks);
         self.activity.note(&step, self.state.delivered);
         self.extensions.note(&self.state, &step);
         let state = (&mut self.state, &mut self.extensions.reordered);
-        extensions::apply(state, &self.rules, &step, self.released.keeps_exhausted())?;
+        extensions::apply(state, &rules, &step, self.released.keeps_exhausted())?;
         self.extensions.prune(&self.state);
         match step {
             ConsumerOp::AddPendingRequest { reply } => {

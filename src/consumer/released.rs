@@ -128,8 +128,8 @@ impl Consumer {
     }
 
     /// Records the messages that a committed step releases. Call it before the step is applied.
-    pub(super) fn note_released(&mut self, step: &ConsumerOp) {
-        let (state, acks, released) = (&self.state, self.rules.acks, &mut self.released);
+    pub(super) fn note_released(&mut self, step: &ConsumerOp, acks: AckPolicy) {
+        let (state, released) = (&self.state, &mut self.released);
         let next = state.delivered.stream.next();
         match *step {
             _ if released.retention == RetentionPolicy::Limits => {}

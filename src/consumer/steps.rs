@@ -33,6 +33,12 @@ impl Rules {
         };
         Self { acks, most_deliveries: max }
     }
+
+    /// The rules under which an ack concerns only its own message.
+    pub(super) fn without_cumulative_acks(self) -> Self {
+        let acks = if self.acks == AckPolicy::All { AckPolicy::Explicit } else { self.acks };
+        Self { acks, ..self }
+    }
 }
 
 /// A step or state that is impossible under a consumer's rules.
@@ -99,8 +105,8 @@ pub(super) fn apply(
         ConsumerOp::Reserve { .. } | ConsumerOp::Unreserve { .. } | ConsumerOp::KeepKey { .. } => {}
         // It changes only the trail.
         ConsumerOp::Passed { .. } => {}
-        // Already rejected after decoding.
-        ConsumerOp::Unknown { .. } => {}
+        // Already rejected after decoding, or turned into an ack.
+        ConsumerOp::Unknown { .. } | ConsumerOp::Removed { .. } => {}
     }
     Ok(())
 }

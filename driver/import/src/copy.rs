@@ -19,6 +19,7 @@ use crate::positions::Positions;
 use crate::requests::{CHUNK_TIMEOUT, Requests, Setback};
 use crate::run::Pace;
 use crate::store::Scan;
+use crate::store::consumer::make_consistent;
 use crate::store::stream::Messages;
 use crate::verify::{Contents, Digest};
 use crate::{ImportError, LOG, Result, now};
@@ -458,12 +459,14 @@ impl Chosen<'_> {
     /// `None` if the deliver policy has yet to choose the start.
     fn state_within(&self, last: u64) -> Option<ConsumerState> {
         let config = &self.definition.config;
-        // Before its first delivery, such a consumer of nats-server 2.10 has stored no position.
-        if config.deliver_policy == DeliverPolicy::Last
-            && !config.metadata.contains_key(REQUIRED_LEVEL)
-            && !self.has_interest
-            && self.state.is_none_or(|it| *it == ConsumerState::default())
-        {
+        // nats-server 2.10 stores no position before the first delivery. A kill can do that to any release.
+        let has_no_position = match self.state {
+            _ if config.metadata.contains_key(REQUIRED_LEVEL) => {
+                self.state.is_none() && !self.is_lost
+            }
+            state => state.is_none_or(|state| *state == ConsumerState::default()),
+        };
+        if config.deliver_policy == DeliverPolicy::Last && has_no_position && !self.has_interest {
             return None;
         }
         // With its state lost, any message may be waiting for it.
@@ -475,9 +478,8 @@ impl Chosen<'_> {
         let mut start = ConsumerState::default();
         start.delivered.stream = Sequence::new(config.opt_start_seq.saturating_sub(1));
         let mut state = self.state.cloned().or(from_start.then_some(start))?;
+        make_consistent(&mut state);
         let ConsumerState { delivered, ack_floor, pending, redelivered } = &mut state;
-        delivered.consumer = delivered.consumer.max(ack_floor.consumer);
-        delivered.stream = delivered.stream.max(ack_floor.stream);
         if delivered.consumer > Sequence::ZERO {
             delivered.stream = delivered.stream.min(Sequence::new(last));
             ack_floor.stream = ack_floor.stream.min(delivered.stream);

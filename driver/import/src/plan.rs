@@ -37,6 +37,8 @@ pub(crate) struct Chosen<'a> {
     pub(crate) state: Option<&'a ConsumerState>,
     /// Whether its stream removes the messages that it skips.
     pub(crate) has_interest: bool,
+    /// Whether no server has a replica of it.
+    pub(crate) is_lost: bool,
 }
 
 /// The most advanced catalog, and its server.
@@ -221,7 +223,8 @@ impl<'a> Job<'a> {
             }
             // A client replaces its ordered consumer.
             if !definition.config.mem_storage || !definition.config.durable_name.is_empty() {
-                self.consumers.push(Chosen { name, definition, state, has_interest });
+                let is_lost = best.is_none();
+                self.consumers.push(Chosen { name, definition, state, has_interest, is_lost });
             }
         }
         Ok(Some(self))

@@ -15,6 +15,7 @@ use crate::inventory::Inventory;
 use crate::journal::Journal;
 use crate::plan::plan_each;
 use crate::run::{Resumption, fresh_journal, resume};
+use crate::store::consumer::UNKNOWN_RECORD;
 use crate::store::keys::KEY_SETTING;
 use crate::store::{Scan, Store, Summary};
 use crate::{ImportError, Result, Target, now};
@@ -28,6 +29,8 @@ const UNREADABLE: &str =
     "restore the file, or move the directory of the stream or consumer away to go on without it";
 const DAMAGED_BLOCK: &str = "restore the file; or stop nats-server, delete the index.db beside the \
     file, and start and stop nats-server, which drops that block's messages from the damage on";
+const NEWER_LOG: &str = "stop all nats-servers in order, which replaces the log by a snapshot; or \
+    move the stream with a backup";
 const REFUSED: &str = "update or delete it with nats-server, or move its directory away";
 
 /// Something that would make a start fail.
@@ -51,6 +54,7 @@ impl Obstacle {
             "give the server's configuration with -c, and in it the key as key or prev_key";
         let remedy = match () {
             () if cause.ends_with(KEY_SETTING) => for_key,
+            () if cause.ends_with(UNKNOWN_RECORD) => NEWER_LOG,
             () if cause.contains("/msgs") => DAMAGED_BLOCK,
             () => UNREADABLE,
         };

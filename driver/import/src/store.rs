@@ -2,7 +2,7 @@
 
 mod blocks;
 mod capacity;
-mod consumer;
+pub(crate) mod consumer;
 pub(crate) mod files;
 mod gaps;
 pub(crate) mod keys;
@@ -10,6 +10,7 @@ mod meta;
 mod raft;
 mod removals;
 mod sources;
+mod staged;
 pub(crate) mod stream;
 mod tail;
 
@@ -219,8 +220,9 @@ impl Store {
                 tracing::info!(target: LOG, "checked {done} of {} streams", self.streams.len());
             }
             let Some(StreamEntry { definition, consumers, .. }) = catalog.streams.get(key) else {
-                // A meta group that cannot be read says nothing about a stream.
-                if !self.is_clustered() || !catalog.peers.is_empty() {
+                // A meta group that cannot be read says nothing about a stream. A single server has no
+                // other record of one than its files.
+                if !catalog.peers.is_empty() {
                     tracing::warn!(target: LOG, "skipping {dir:?}: nats-server has no such stream");
                 }
                 continue;

@@ -2,6 +2,7 @@
 //! combinations of settings and requests.
 
 mod earlier;
+mod killed;
 mod rehearsed;
 
 use std::collections::BTreeMap;

@@ -5,6 +5,7 @@
 //! own stream names. No script runs twice to reach a verdict.
 
 mod draw;
+mod ids;
 mod leaders;
 mod run;
 mod script;

@@ -129,6 +129,14 @@ pub enum ConsumerOp {
         /// The message's time in nanoseconds since the Unix epoch; zero if the stream has removed it.
         timestamp: i64,
     },
+    /// The stream has removed a pending message (op 8 with a last byte of 1, since nats-server 2.15.4).
+    /// That acknowledges only this message, whatever the ack policy.
+    Removed {
+        /// The consumer sequence.
+        consumer: Sequence,
+        /// The stream sequence.
+        stream: Sequence,
+    },
 }
 
 impl ConsumerOp {
@@ -162,10 +170,14 @@ impl ConsumerOp {
                 count: reader.uvarint("count")?,
                 timestamp: time(&mut reader)?,
             },
-            Op::Acks => Self::Acks {
-                consumer: Sequence::new(reader.uvarint("consumer sequence")?),
-                stream: stream(&mut reader)?,
-            },
+            Op::Acks => {
+                let consumer = Sequence::new(reader.uvarint("consumer sequence")?);
+                let stream = stream(&mut reader)?;
+                if reader.as_slice() == [1] {
+                    return Ok(Self::Removed { consumer, stream });
+                }
+                Self::Acks { consumer, stream }
+            }
             Op::Skip => Self::Skip { stream: Sequence::new(reader.u64("stream sequence")?) },
             Op::AddPendingRequest => {
                 return Ok(Self::AddPendingRequest { reply: keep(reader.as_slice()) });
@@ -220,7 +232,7 @@ impl ConsumerOp {
     pub const fn op(&self) -> Op {
         match self {
             Self::Delivered { .. } => Op::Delivered,
-            Self::Acks { .. } => Op::Acks,
+            Self::Acks { .. } | Self::Removed { .. } => Op::Acks,
             Self::Skip { .. } => Op::Skip,
             Self::AddPendingRequest { .. } => Op::AddPendingRequest,
             Self::RemovePendingRequest { .. } => Op::RemovePendingRequest,
@@ -248,6 +260,9 @@ impl ConsumerOp {
             }
             Self::Acks { consumer, stream } => {
                 varint::len(consumer.get()) + varint::len(stream.get())
+            }
+            Self::Removed { consumer, stream } => {
+                varint::len(consumer.get()) + varint::len(stream.get()) + 1
             }
             Self::Skip { .. } => 8,
             Self::AddPendingRequest { reply } | Self::RemovePendingRequest { reply } => reply.len(),
@@ -288,6 +303,11 @@ impl ConsumerOp {
             Self::Acks { consumer, stream } => {
                 varint::put(buffer, consumer.get());
                 varint::put(buffer, stream.get());
+            }
+            Self::Removed { consumer, stream } => {
+                varint::put(buffer, consumer.get());
+                varint::put(buffer, stream.get());
+                buffer.put_u8(1);
             }
             Self::Skip { stream } => buffer.put_u64_le(stream.get()),
             Self::AddPendingRequest { reply } | Self::RemovePendingRequest { reply } => {

@@ -104,6 +104,14 @@ impl Index {
             || exceeds(self.per_subject, config.max_msgs_per_subject)
     }
 
+    /// Whether its blocks add up to its total. nats-server 2.15.3 can leave purged messages in a block's range.
+    ///
+    /// Upstream: `trackingStatesEqual`.
+    pub fn adds_up(&self) -> bool {
+        let live = |span: &Span| (span.last - span.first + 1).saturating_sub(span.deleted.len());
+        self.spans.iter().map(live).fold(0, u64::saturating_add) == self.messages
+    }
+
     pub fn has(&self, sequence: u64) -> bool {
         let span = self.spans.get(self.spans.partition_point(|span| span.last < sequence));
         span.is_some_and(|it| it.first <= sequence && !it.deleted.contains(Sequence::new(sequence)))

@@ -82,7 +82,8 @@ pub(super) fn run(arguments: ImportArguments) -> Result<(), Failure> {
             "this store belongs to a cluster, which imports when all its servers run `jetwake serve`"
         );
     } else if block_on(async { Ok(Server::import(&config).await?) })? {
-        println!("imported: run `jetwake serve --dir {shown}`");
+        let file = file.map(|file| format!(" -c {}", file.display())).unwrap_or_default();
+        println!("imported: run `jetwake serve --dir {shown}{file}`");
     } else {
         println!("{shown} is imported already");
     }

@@ -154,6 +154,10 @@ pub(super) fn consumer_op(message: &Message) -> Outcome {
             .with("step", "acks")
             .with("dseq", sequence(consumer))
             .with("sseq", sequence(stream)),
+        ConsumerOp::Removed { consumer, stream } => decoded
+            .with("step", "removed")
+            .with("dseq", sequence(consumer))
+            .with("sseq", sequence(stream)),
         ConsumerOp::Skip { stream } => decoded.with("step", "skip").with("sseq", sequence(stream)),
         ConsumerOp::Defer { stream } => {
             decoded.with("step", "defer").with("sseq", sequence(stream))

@@ -43,6 +43,7 @@ pub(super) fn consumer_step(step: &ConsumerOp) -> String {
         ConsumerOp::Delivered { stream, count, .. } => {
             format!("delivery of message {stream}, attempt {count}")
         }
+        ConsumerOp::Removed { stream, .. } => format!("removal of pending message {stream}"),
         ConsumerOp::Acks { stream, .. } => format!("acknowledgement of message {stream}"),
         ConsumerOp::Skip { stream } => format!("skip to message {stream}"),
         ConsumerOp::Defer { stream } => format!("deferral of message {stream}"),

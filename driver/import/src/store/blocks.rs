@@ -65,7 +65,7 @@ impl Blocks {
         key.decrypt(offset, bytes).ok_or("its key is corrupt").at(path)
     }
 
-    /// Reads `index.db`. Returns `None` if it is missing or corrupt: nats-server then does without it too.
+    /// Reads `index.db`. Returns `None` if it is missing, corrupt or inconsistent: nats-server then does without it too.
     pub(super) fn index(&self) -> Result<Option<Index>> {
         let path = self.dir.join("index.db");
         let Some(file) = read(&path, MAX_STATE)?.filter(|it| it.len() >= 8) else {
@@ -73,12 +73,15 @@ impl Blocks {
         };
         let (body, key) =
             (Checksum::keyed(&name(&self.owner)).strip(&file), self.keys.of_stream(&self.owner)?);
-        let Some(body) = body.and_then(|body| decrypted(file.slice_ref(body), key.as_ref())) else {
-            tracing::warn!(target: LOG, "{path:?} is corrupt: using only the blocks");
-            return Ok(None);
+        let body = body.and_then(|body| decrypted(file.slice_ref(body), key.as_ref()));
+        let fault = match body.map(|body| Index::decode(&body, &limits())) {
+            Some(Some(index)) if index.adds_up() => return Ok(Some(index)),
+            Some(Some(_)) => "contradicts itself",
+            Some(None) => "is not in the format of nats-server 2.10 to 2.15",
+            None => "is corrupt",
         };
-        let index = Index::decode(&body, &limits());
-        index.map(Some).ok_or("expected the format of nats-server 2.10 to 2.15").at(&path)
+        tracing::warn!(target: LOG, "{path:?} {fault}: using only the blocks");
+        Ok(None)
     }
 
     /// Visits all records in the order of their writes. Returns the place of an interrupted write.

@@ -4,15 +4,20 @@ use std::cmp::Reverse;
 use std::error::Error;
 use std::path::Path;
 
+use bytes::Bytes;
 use jetwake::consumer::Consumer;
 use jetwake::ids::Index;
-use jetwake::wire::{ConsumerConfig, ConsumerOp, ConsumerState};
+use jetwake::wire::{AckPolicy, ConsumerConfig, ConsumerOp, ConsumerState, Op};
 
 use super::files::{MAX_STATE, decrypted, read};
 use super::keys::StoreKeys;
 use super::raft::{Entry, Log};
 use crate::inventory::ConsumerReplica;
 use crate::{At, LOG, Result};
+
+/// The end of the error about a record that may change which messages are acknowledged.
+pub(crate) const UNKNOWN_RECORD: &str =
+    "the consumer's log has a record that nats-server 2.10 to 2.15.4 does not write";
 
 /// Replays the group's log onto `o.dat`. nats-server writes that file with a delay, and the log lacks
 /// what happened before a restore or a change of replicas.
@@ -35,45 +40,58 @@ pub(super) fn read_replica(
     }
     if let Some(group) = group {
         let mut logged = Consumer::new(config.clone());
-        let mut fault = file.and_then(|it| apply(&mut logged, Entry::Snapshot(&it)).err());
-        replica.log = Log::open(group, keys)?.replay(|entry| {
-            fault = fault.take().or_else(|| apply(&mut logged, entry).err());
-            Ok(())
+        if let Some(file) = file {
+            install(&mut logged, &file).at(&path)?;
+        }
+        replica.log = Log::open(group, keys)?.replay(|entry| match entry {
+            Entry::Snapshot(data) => install(&mut logged, data),
+            Entry::Normal(data) => apply(&mut logged, data),
         })?;
-        if let Some(why) = fault {
-            tracing::warn!(target: LOG, "cannot replay {group:?}: {why}: using only {path:?}");
-        } else if replica.state.is_some() || *logged.state() != ConsumerState::default() {
+        if replica.state.is_some() || *logged.state() != ConsumerState::default() {
             replica.state = Some(logged.state().clone());
         }
     }
     Ok(replica)
 }
 
+/// Takes a state, unless it is earlier than the consumer's.
+fn install(consumer: &mut Consumer, data: &Bytes) -> Result<(), Box<dyn Error>> {
+    let (mut state, base) = ConsumerState::decode(data)?;
+    make_consistent(&mut state);
+    if progress(&state) >= progress(consumer.state()) {
+        consumer.install(Index::ZERO, &state.to_bytes(base))?;
+    }
+    Ok(())
+}
+
+/// Removes the contradictions that nats-server tolerates in a state.
+pub(crate) fn make_consistent(state: &mut ConsumerState) {
+    let ConsumerState { delivered, ack_floor, pending, .. } = state;
+    delivered.consumer = delivered.consumer.max(ack_floor.consumer);
+    delivered.stream = delivered.stream.max(ack_floor.stream);
+    pending.retain(|sequence, _| ack_floor.stream < *sequence && *sequence <= delivered.stream);
+}
+
 /// Upstream: `applyConsumerEntries` in `server/jetstream_cluster.go`.
-fn apply(consumer: &mut Consumer, entry: Entry<'_>) -> Result<(), Box<dyn Error>> {
-    match entry {
-        Entry::Snapshot(data) => {
-            if progress(&ConsumerState::decode(data)?.0) >= progress(consumer.state()) {
-                consumer.install(Index::ZERO, data)?;
-            }
-        }
-        Entry::Normal(data) => {
-            let (mut op, max) = (ConsumerOp::decode(data)?, consumer.config().max_deliver);
-            if let ConsumerOp::Delivered { consumer: first, stream, count, .. } = &mut op {
-                // With a count above 1, jetwake would take either for the end of the message's deliveries.
-                let is_repetition = match consumer.state().pending.get(stream) {
-                    // A delayed NAK.
-                    Some(it) => it.sequence == *first && (max <= 0 || *count <= max.unsigned_abs()),
-                    // The state already has the outcome.
-                    None => *stream <= consumer.state().delivered.stream,
-                };
-                if is_repetition {
-                    *count = 1;
-                }
-            }
-            consumer.apply(&op.to_bytes(), false)?;
+fn apply(consumer: &mut Consumer, data: &Bytes) -> Result<(), Box<dyn Error>> {
+    let mut op = ConsumerOp::decode(data).map_err(|why| format!("{why}: {UNKNOWN_RECORD}"))?;
+    if let Op::Unknown(code) = op.op() {
+        return Err(format!("found the operation {code}: {UNKNOWN_RECORD}").into());
+    }
+    let ConsumerConfig { max_deliver: max, ack_policy, .. } = *consumer.config();
+    if let ConsumerOp::Delivered { consumer: first, stream, count, .. } = &mut op {
+        // With a count above 1, jetwake would take either for the end of the message's deliveries.
+        let is_repetition = match consumer.state().pending.get(stream) {
+            // A delayed NAK.
+            Some(it) => it.sequence == *first && (max <= 0 || *count <= max.unsigned_abs()),
+            // The state already has the outcome.
+            None => *stream <= consumer.state().delivered.stream,
+        };
+        if is_repetition || ack_policy == AckPolicy::None {
+            *count = 1;
         }
     }
+    consumer.apply(&op.to_bytes(), false)?;
     Ok(())
 }
 

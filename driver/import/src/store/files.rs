@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use jetwake::ids::ByteCount;
 use jetwake::limits::Limits;
-use jetwake::wire::file_store::{Checksum, FUZZING};
+use jetwake::wire::file_store::FUZZING;
 use jetwake::wire::{ConsumerConfig, GoTime, StreamConfig};
 use serde::Deserialize;
 
 use super::keys::{FileKey, StoreKeys};
+use super::staged::{MetaPaths, matches_sum};
 use crate::inventory::key;
 use crate::{At, ImportError, Result, parse_json};
 
@@ -88,13 +89,10 @@ impl<C: serde::de::DeserializeOwned> MetaFile<C> {
             #[serde(rename = "Created")]
             created: GoTime,
         }
-        let path = dir.join("meta.inf");
+        let path = MetaPaths::of(dir, name)?.config;
         let Some(json) = read(&path, limits().json.get())? else { return Ok(None) };
-        if let Some(hex) = read(&dir.join("meta.sum"), 64)? {
-            let sum = u64::from_str_radix(&String::from_utf8_lossy(&hex), 16).unwrap_or(0);
-            if !Checksum::keyed(name).confirms(&[&json], sum.swap_bytes()) {
-                return Err(ImportError::at(&path, "does not match meta.sum"));
-            }
+        if matches_sum(dir, name, &json)? == Some(false) {
+            return Err(ImportError::at(&path, "does not match meta.sum"));
         }
         let json = decrypted(json, key.as_ref()).ok_or("the file is corrupt").at(&path)?;
         let Times { created } = parse_json(&json).at(&path)?;

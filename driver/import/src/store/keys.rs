@@ -16,6 +16,8 @@ use ctr::cipher::{KeyIvInit, StreamCipher, StreamCipherSeek};
 use ring::hmac;
 
 use super::files::{name, read};
+use super::staged::MetaPaths;
+use crate::inventory::key;
 use crate::{ImportError, Result};
 
 /// The end of each error about a key.
@@ -41,13 +43,14 @@ impl FromIterator<String> for StoreKeys {
 impl StoreKeys {
     /// The key of a stream's `meta.inf` and `index.db`, if they are encrypted.
     pub(super) fn of_stream(&self, dir: &Path) -> Result<Option<FileKey>> {
-        self.unlock(dir, &dir.join("meta.key"), &name(dir))
+        self.unlock(dir, &MetaPaths::of(dir, &name(dir))?.key, &name(dir))
     }
 
     /// The same for a consumer's files.
     pub(super) fn of_consumer(&self, dir: &Path) -> Result<Option<FileKey>> {
         let stream = dir.ancestors().nth(2).unwrap_or(dir);
-        self.unlock(stream, &dir.join("meta.key"), &format!("{}.{}", name(stream), name(dir)))
+        let file = MetaPaths::of(dir, &key(&name(stream), &name(dir)))?.key;
+        self.unlock(stream, &file, &format!("{}.{}", name(stream), name(dir)))
     }
 
     /// The same for the block in `file`, which belongs to the stream or Raft group in `owner`.

@@ -11,7 +11,7 @@ use jetwake::wire::{StreamConfig, StreamSource};
 
 use super::files::{MAX_BLOCK, read};
 use crate::positions::Doubt;
-use crate::{At, Result};
+use crate::{LOG, Result};
 
 /// Maximum positions beyond one for each source. Clients can publish the header too.
 const MAX_UNCONFIGURED: usize = 1024;
@@ -31,9 +31,11 @@ pub(crate) struct Sources {
 impl Sources {
     pub(super) fn read(dir: &Path, config: &StreamConfig) -> Result<Self> {
         let path = dir.join("sources.db");
-        let mut sources = Self { sources: config.sources.clone(), ..Self::default() };
-        if let Some(file) = read(&path, MAX_BLOCK)? {
-            sources.decode(Cursor(&file)).ok_or("the file is corrupt").at(&path)?;
+        let blank = || Self { sources: config.sources.clone(), ..Self::default() };
+        let mut sources = blank();
+        if read(&path, MAX_BLOCK)?.is_some_and(|file| sources.decode(Cursor(&file)).is_none()) {
+            tracing::warn!(target: LOG, "{path:?} is corrupt: using only the messages");
+            return Ok(blank());
         }
         Ok(sources)
     }

@@ -9,6 +9,7 @@ use futures_util::StreamExt;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::ids::Ids;
 use super::leaders::{elect, move_stream};
 use super::script::{Script, Step};
 use super::view::{View, api, number, request};
@@ -394,6 +395,7 @@ pub(super) struct Run {
     patience: Duration,
     /// JetStream, and then jetwake.
     sides: [Side; 2],
+    ids: Ids,
     pub(super) difference: Option<Difference>,
 }
 
@@ -407,7 +409,7 @@ impl Run {
             is_replicated: !is_real && script.nodes() == 3,
             ..Side::default()
         });
-        Self { steps, next: 0, patience, sides, difference: None }
+        Self { steps, next: 0, patience, sides, ids: Ids::default(), difference: None }
     }
 
     /// Makes the second system a nats-server too.
@@ -430,9 +432,13 @@ impl Run {
     pub(super) async fn until_restart(&mut self, clients: &[Client; 2]) {
         let mut restarted = self.next > 0;
         while !self.has_ended() {
-            let step = self.steps[self.next].clone();
+            let mut step = self.steps[self.next].clone();
             if step.verb == "restart" && !std::mem::take(&mut restarted) && self.next > 0 {
                 return;
+            }
+            match step.verb.as_str() {
+                "restart" => self.ids.restart(&self.sides[0].views),
+                _ => self.ids.rename(&mut step),
             }
             let fields = self.step(clients, &step).await;
             if !fields.is_empty() {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::run::Run;
-use super::script::{Script, Step};
+use super::script::Script;
 use super::{BATCH, Systems, draw, seeds};
 use crate::bed::{PATIENCE, Release};
 use crate::import::files;
@@ -16,11 +16,22 @@ use crate::support::{eventually, optimized_jetwake};
 
 test_cases!(
     scripts_go_on_after_an_import:
-    stopped = (super::Release::Newest, false),
-    killed = (super::Release::Newest, true),
-    older_stopped = (super::Release::Older, false),
-    older_killed = (super::Release::Older, true)
+    stopped = (super::Release::Newest, super::End::Stop),
+    killed = (super::Release::Newest, super::End::KillAtRest),
+    killed_at_once = (super::Release::Newest, super::End::Kill),
+    older_stopped = (super::Release::Older, super::End::Stop),
+    older_killed = (super::Release::Older, super::End::KillAtRest)
 );
+
+/// The way in which nats-server ends before the swap.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    Stop,
+    /// It has written its consumers' states, which it does up to 100 ms after an ack.
+    KillAtRest,
+    /// Both systems must lose the same acks.
+    Kill,
+}
 
 /// The verbs and options that earlier releases lack, each with the minor version that has it.
 const INTRODUCED: [(&str, u32); 8] = [
@@ -56,7 +67,7 @@ fn start(release: Release) -> Option<Rig> {
     Some(rig)
 }
 
-async fn scripts_go_on_after_an_import((release, kills): (Release, bool)) {
+async fn scripts_go_on_after_an_import((release, end): (Release, End)) {
     let restarts = |script: &Script| script.0.iter().any(|step| step.verb == "restart");
     let drawn = seeds(0..24).map(|seed| (seed, draw::script(seed)));
     let mut scripts: Vec<_> = drawn.filter(|(_, script)| restarts(script)).collect();
@@ -67,15 +78,6 @@ async fn scripts_go_on_after_an_import((release, kills): (Release, bool)) {
         // Half of the scripts swap later, and the others restart once more after the swap.
         let first = steps.iter().position(|step| step.verb == "restart");
         first.filter(|_| *seed % 2 == 0).map(|first| steps.remove(first));
-        // After a kill, jetwake also knows the ids of messages that a limit has removed.
-        for step in steps.iter_mut().skip_while(|it| it.verb != "restart").filter(|_| kills) {
-            *step = Step::parse(
-                &step
-                    .to_string()
-                    .replace("Msg-Id\":\"", "Msg-Id\":\"k")
-                    .replace("Msg-Id:", "Msg-Id:k"),
-            );
-        }
     }
     let mut differences = String::new();
     for batch in scripts.chunks(BATCH) {
@@ -90,7 +92,7 @@ async fn scripts_go_on_after_an_import((release, kills): (Release, bool)) {
             if runs.iter().all(Run::has_ended) {
                 break;
             }
-            restart(&mut systems, phase == 0, kills).await;
+            restart(&mut systems, phase == 0, end).await;
         }
         for ((seed, script), run) in batch.iter().zip(runs) {
             differences
@@ -100,16 +102,17 @@ async fn scripts_go_on_after_an_import((release, kills): (Release, bool)) {
     assert!(differences.is_empty(), "{differences}");
 }
 
-async fn restart(Systems { real, ours }: &mut Systems, swaps: bool, kills: bool) {
+async fn restart(Systems { real, ours }: &mut Systems, swaps: bool, end: End) {
     let (from, to) = (real.servers.dir(0), ours.servers.dir(0));
-    if swaps && kills {
-        // The scripts rely on their acks, which nats-server writes up to 100 ms later.
+    if swaps && end == End::KillAtRest {
         eventually("the store to rest", async || {
             let before = files(&from);
             tokio::time::sleep(Duration::from_millis(500)).await;
             before == files(&from)
         })
         .await;
+    }
+    if swaps && end != End::Stop {
         real.servers.kill(0);
     } else {
         real.stop_server(0);
