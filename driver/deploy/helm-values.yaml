@@ -1,10 +1,10 @@
-# Values for NATS's Helm chart `nats`, version 2.14. No real Kubernetes has run them.
+# Values for a new cluster under NATS's Helm chart `nats`, version 2.14. No real Kubernetes has run them.
 #
 # Build the image from driver/deploy/Dockerfile, push it to your registry, and run:
 #   helm upgrade --install nats nats/nats -f helm-values.yaml \
 #     --set container.image.fullImageName=IMAGE
 #
-# Over a release that runs nats-server, first follow docs/kubernetes.md.
+# They set sizes and limits. For a release that runs nats-server, use helm-swap-values.yaml instead.
 
 config:
   cluster:
@@ -29,7 +29,7 @@ container:
     limits:
       memory: 1Gi
   merge:
-    # A first start on nats-server's volume imports it. `jetwake import --check` estimates the time.
+    # A server with an empty volume copies its replicas before it passes this probe.
     # The chart probes every 10 s, so this allows for an hour.
     startupProbe:
       failureThreshold: 360

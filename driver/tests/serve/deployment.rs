@@ -348,3 +348,36 @@ fn a_test_names_the_feature_or_the_guard_that_would_be_lost() {
         test(used).fails(1, "does not support");
     }
 }
+
+/// The manifests of NATS's Helm chart with these files of values; `None` without Helm or the chart, which is
+/// `nats/nats` or the directory in `NATS_CHART`.
+fn render_chart(files: &[&Path]) -> Option<String> {
+    let chart = std::env::var("NATS_CHART").unwrap_or("nats/nats".into());
+    let shown = Command::new("helm").args(["show", "chart", &chart]).output();
+    if !shown.is_ok_and(|shown| shown.status.success()) {
+        // The output of `eprintln!` would be shown only if the test fails.
+        std::io::Write::write_all(&mut std::io::stderr(), b"skipped: no Helm or no chart\n")
+            .unwrap();
+        return None;
+    }
+    let mut helm = Command::new("helm");
+    helm.args(["template", "nats", &chart]);
+    Some(helm.args(files.iter().flat_map(|file| ["-f", utf8(file)])).run().succeeds())
+}
+
+#[test]
+fn the_values_for_a_swap_change_only_the_image_and_the_startup_probe() {
+    let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy");
+    let dir = crate::support::tempdir();
+    let own = dir.path().join("own.yaml");
+    let values = "config: {jetstream: {enabled: true, fileStore: {pvc: {size: 100Gi}}}}";
+    std::fs::write(&own, values).unwrap();
+    let Some(before) = render_chart(&[&own]) else { return };
+    let after = render_chart(&[&own, &deploy.join("helm-swap-values.yaml")]).unwrap();
+    assert_contains(&after, r#""max_file_store": 100Gi"#);
+    assert_eq!(before.lines().count(), after.lines().count());
+    let changed = before.lines().zip(after.lines()).filter(|(old, new)| old != new);
+    let changed = Vec::from_iter(changed.map(|(_, new)| new.trim()));
+    assert_eq!(changed, ["image: jetwake:latest", "failureThreshold: 360"]);
+    assert_contains(render_chart(&[&deploy.join("helm-values.yaml")]).unwrap(), "replicas: 3");
+}

@@ -1,4 +1,4 @@
-//! Backup and restore of streams, as `nats stream backup` and `nats stream restore` request them.
+//! Backup and restore of streams, as `nats backup stream` and `nats backup restore stream` request them.
 //!
 //! * `send` streams a backup from the stream's leader.
 //! * `restore` receives one on the leader of a new stream. Clients do not see that stream until the

@@ -37,7 +37,7 @@ pub(super) struct CheckArguments {
     #[arg(long, value_name = "GROUP", group = "action")]
     export: Option<String>,
 
-    /// Write this group's stream as a backup that `nats stream restore` accepts. The backup has no
+    /// Write this group's stream as a backup that `nats backup restore stream` accepts. The backup has no
     /// consumers, and is not encrypted.
     #[arg(long, value_name = "GROUP", group = "action", requires = "to")]
     backup: Option<String>,
@@ -112,7 +112,7 @@ fn back_up(replica: &mut StreamReplica, to: &Path) -> Result<(), Failure> {
     let Backup { config, state, missing } = backup::write(replica, to)?;
     let to = to.display();
     let line = format!(
-        "wrote {} messages of stream {}, up to sequence {}; to restore them: nats stream restore {to}",
+        "wrote {} messages of stream {}, up to sequence {}; to restore them: nats backup restore stream {to}",
         state.messages, config.name, state.last_seq
     );
     let printed = writeln!(stdout(), "{}", printable(&line));

@@ -92,7 +92,7 @@ async fn a_replica_returns_with_its_sequences_times_headers_and_configuration() 
             .fails(1, "no configuration of a stream");
         let flags = ["--backup", &group_of(&server, "A"), "--to", utf8(&to)];
         server.check(&flags[..2]).fails(2, "--to");
-        assert_contains(server.check(&flags).succeeds(), "nats stream restore");
+        assert_contains(server.check(&flags).succeeds(), "nats backup restore stream");
         server.check(&flags).fails(1, "expected a new or empty directory");
         assert_eq!(restored(&to).await, expected, "{config}");
     }
