@@ -297,6 +297,8 @@ pub(crate) struct ChangeInquiry {
     pub(crate) deliver_subject: String,
     /// The subject of its info requests, if the change lowers its number of replicas.
     pub(crate) shrinks: Option<Subject>,
+    /// The subject of the stream's info requests, if a new watch must know its end.
+    pub(crate) needs_end: Option<Subject>,
 }
 
 #[derive(Debug, Default)]
@@ -305,7 +307,9 @@ pub(crate) struct Findings {
     pub(crate) is_bound: bool,
     /// The leader that the change should keep.
     pub(crate) leader: Option<PeerId>,
-    /// The subject on which to ask for that, because no replica here knows it.
+    /// A sequence that the stream has reached, if that is needed.
+    pub(crate) end: Option<crate::ids::Sequence>,
+    /// The subject on which to ask for those, because no replica here knows them.
     pub(crate) ask: Option<Subject>,
 }
 

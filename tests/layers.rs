@@ -16,6 +16,7 @@ const LAYERS: &[&str] = &[
     "opaque_box",
     "subject",
     "subject_transform",
+    "stored_header",
     "limits",
     "ledger",
     "wire",

@@ -1,8 +1,9 @@
 //! Moves consumers after their stream. When a stream's servers change, the meta leader proposes new
-//! peers for each consumer that has a replica on another server or the wrong replica count.
+//! peers for each consumer that has a replica on another server or the wrong replica count. It also
+//! moves the [watches](super::watches) of a server that is gone.
 //!
 //! Invariant: the proposals are derived from the assignments, so a new leader continues where the
-//! previous one stopped. As with a client's scaling request, no proposal drops a peer.
+//! previous one stopped. As with a client's scaling request, no proposal drops a peer, except a watch's.
 //!
 //! Upstream: the end of `jsClusteredStreamUpdateRequest` in `server/jetstream_cluster.go`, which
 //! proposes the remaps once, right after the stream update.
@@ -15,6 +16,7 @@ use super::consumer_group::{replicas, wanted_peers};
 use super::inflight::Foresight;
 use super::meta::Meta;
 use super::proposal::Decided;
+use super::watches::relocate;
 use crate::ids::PeerId;
 use crate::raft::Members;
 use crate::random::Random;
@@ -35,6 +37,8 @@ pub(super) struct RemapQueue {
     consumers: SortedSet<(StreamKey, String)>,
     /// The servers that have left the meta group, and that streams still name.
     departed: SortedSet<PeerId>,
+    /// The servers that can deliver nothing for now.
+    gone: SortedSet<PeerId>,
 }
 
 impl RemapQueue {
@@ -137,6 +141,19 @@ impl Meta {
         }
     }
 
+    /// Sets the servers whose watches must move. Any change may concern a watch that had nowhere to go.
+    pub(crate) fn set_gone(&mut self, gone: SortedSet<PeerId>) {
+        let Some(queue) = self.remap_queue.as_mut().filter(|queue| queue.gone != gone) else {
+            return;
+        };
+        for (key, stream) in self.assignments.streams() {
+            if stream.assignment.group.peers.iter().any(|server| gone.contains(server)) {
+                queue.stream(key.clone());
+            }
+        }
+        queue.gone = gone;
+    }
+
     /// The next consumer remap to propose; `None` if none is needed or too many are in flight.
     pub fn next_to_follow(&mut self, random: &mut Random) -> Option<Decided> {
         if !self.may_remap() {
@@ -148,8 +165,10 @@ impl Meta {
             let runs = self.assignments.stream(&key).is_some_and(|one| one.offline().is_none());
             let stream = foresight.stream(&key).filter(|_| runs);
             let next = stream.and_then(|stream| {
-                let departed = &self.remap_queue.as_ref()?.departed;
-                remap(foresight.consumer(&key, &name)?, stream, &self.unfit, departed, random)
+                let RemapQueue { departed, gone, .. } = self.remap_queue.as_ref()?;
+                let consumer = foresight.consumer(&key, &name)?;
+                relocate(consumer, stream, (gone, &self.unfit), random)
+                    .or_else(|| remap(consumer, stream, &self.unfit, departed, random))
             });
             if let Some(next) = next {
                 return Some(Decided::Consumer(ConsumerChange::Assign, next.into()));

@@ -94,21 +94,30 @@ fn peer_info(view: View<'_>, peer: &PeerStatus) -> PeerInfo {
 
 /// Counts a follower as current while it is acknowledging and only its latest writes are missing. A
 /// follower acknowledges after its fsync, so under load a quorum is often just ahead of it.
-///
-/// For a single replica, keeps only the fields that nats-server reports, which runs it without
-/// Raft. Strict clients reject the others.
 pub(crate) fn allow_for_writes(info: &mut ClusterInfo, catchups: &CatchupPeers, in_flight: usize) {
     /// The time since the last contact after which a follower is not just writing, in nanoseconds.
     const WRITE_TIME: i64 = 250_000_000;
-    if info.replicas.is_empty() {
-        (info.raft_group, info.leader_since) = (String::new(), None);
-    }
     for replica in &mut info.replicas {
         let writing = (1..=in_flight as u64).contains(&replica.lag) && replica.active < WRITE_TIME;
         let complete = replica.peer.is_some_and(|peer| catchups.lag(peer) == 0);
+        replica.current |= writing && complete && !replica.offline;
+    }
+}
+
+/// Gives an info the fields that NATS clients expect. `traffic_account` is empty if it is unknown.
+///
+/// For a single replica, keeps only the fields that nats-server reports, which runs it without
+/// Raft. Strict clients reject the others.
+pub(crate) fn adapt_for_clients(info: &mut ClusterInfo, traffic_account: &str) {
+    if info.replicas.is_empty() {
+        (info.raft_group, info.leader_since) = (String::new(), None);
+    } else {
+        info.system_account = !traffic_account.is_empty();
+        info.traffic_account = traffic_account.into();
+    }
+    for replica in &mut info.replicas {
         // Clients show zero as "not seen".
         replica.active = replica.active.max(i64::from(!replica.offline));
-        replica.current |= writing && complete && !replica.offline;
     }
 }
 

@@ -27,6 +27,7 @@ use super::proposal::Waiting;
 use super::recovery::Recovery;
 use super::servers::{Resources, Server, Servers};
 use super::snapshot_steps::SnapshotSteps;
+use super::watches::is_watch;
 use crate::config::MetaConfig;
 use crate::ids::{ByteCount, Index, PeerId};
 use crate::limits::Limits;
@@ -416,10 +417,16 @@ impl Meta {
             MetaOp::RemoveStream(stream) => self.remove_stream(&StreamKey::of_stream(&stream)),
             MetaOp::AssignConsumer(consumer) => {
                 let key = StreamKey::of_consumer(&consumer);
-                let before = self.consumer_group(&key, &consumer.name);
+                let before =
+                    self.assignments.stream(&key).and_then(|it| it.consumer(&consumer.name));
+                let was_watch = before.is_some_and(|before| is_watch(&before.assignment));
+                let before = before.map(|before| before.assignment.group.clone());
                 let (name, after) = (consumer.name.clone(), consumer.group.clone());
                 let change = self.assignments.assign_consumer(*consumer);
-                if !self.has_gap && before.is_some_and(|before| !keeps_all_peers(&before, &after)) {
+                if was_watch {
+                    // It moves without its state.
+                    self.note_gone(before, Some(&after));
+                } else if !self.has_gap && before.is_some_and(|it| !keeps_all_peers(&it, &after)) {
                     let why =
                         format!("stopped - the servers of {name:?} can not be replaced at once");
                     self.assignments.stop_stream(&key, why);
@@ -495,11 +502,6 @@ impl Meta {
             self.note_gone(Some(group), None);
         }
         self.assignments.remove_stream(key)
-    }
-
-    fn consumer_group(&self, key: &StreamKey, name: &str) -> Option<RaftGroup> {
-        let consumer = self.assignments.stream(key)?.consumer(name)?;
-        Some(consumer.assignment.group.clone())
     }
 
     /// Notes that this server's replica of `before` is gone, unless `after` keeps it.

@@ -33,3 +33,4 @@ pub(crate) mod snapshot_steps;
 mod stream_index;
 
 pub use self::compat::*;
+pub(crate) mod watches;

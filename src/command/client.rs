@@ -75,4 +75,8 @@ pub enum ClientCommand {
     /// [rationed](crate::event::ClientEvent::Rationed). Respond with
     /// [`Credit`](crate::event::ClientEvent::Credit) once that client has room, or is gone.
     AskForCredit(Bytes, ByteCount),
+    /// A consumer has begun again on this node without knowing its clients. Have every server respond
+    /// `409 Leadership Change` to the last pull that each of its clients has sent to this subject on another
+    /// server. It follows [`CanHold`](crate::event::ClientEvent::CanHold).
+    EndPulls(Bytes),
 }

@@ -1,4 +1,4 @@
-//! Moves replicas off the servers that have left the meta group.
+//! Moves replicas off the servers that have left the meta group, and watches off those that are gone.
 //!
 //! Invariant: the proposals are derived from the assignments and the members, so a new meta leader
 //! continues where the previous one stopped. A stream for which no server is free keeps its
@@ -15,8 +15,10 @@ use crate::groups::group::{Group, StateMachine};
 use crate::ids::{PeerId, RequestId, Term};
 use crate::jetstream::api::rules::requests::Asked;
 use crate::raft::Status;
+use crate::sorted::SortedSet;
 use crate::time::Time;
 use crate::wire::GoTime;
+use crate::wire::control::Revision;
 
 /// The meta leader's progress in moving replicas.
 #[derive(Debug, Default)]
@@ -37,11 +39,33 @@ struct Scan {
     learners: Vec<PeerId>,
 }
 
+/// The servers that can deliver nothing for now. There is none while a server would begin a moved watch
+/// at the stream's end.
+fn gone_servers(group: &Group, context: &Context<'_>) -> SortedSet<PeerId> {
+    let fitness = &context.pace.fitness;
+    if !fitness.is_watched || !fitness.have_revision(&[], Revision::MOVED_WATCHES) {
+        return SortedSet::new();
+    }
+    let raft = &group.member.raft;
+    // A server that has been down since this one started has no fitness.
+    let is_gone = |peer: &PeerId| !fitness.has_pulsed(*peer) || !fitness.is_responsive(*peer);
+    let mut gone: SortedSet<_> = raft.others().iter().copied().filter(is_gone).collect();
+    if gone.iter().any(|peer| !fitness.has_pulsed(*peer)) {
+        let servers = group.servers(context.now, context.timers);
+        gone.retain(|peer| fitness.has_pulsed(*peer) || servers.is_lost(peer));
+    }
+    gone
+}
+
 impl Evacuation {
     /// Runs after each step of the meta leader. It also moves consumers to their streams' servers. A
     /// proposal that does not fit now is retried later.
     pub(super) fn follow(&mut self, group: &mut Group, context: &mut Context<'_>) {
         self.evacuate(group, context);
+        let gone = gone_servers(group, context);
+        if let Some(meta) = group.meta_mut() {
+            meta.set_gone(gone);
+        }
         while let Some(decided) = group.meta_mut().and_then(|it| it.next_to_follow(context.random))
             && group.propose_assignment(context, &decided.to_bytes()).is_ok()
             && let Some(meta) = group.meta_mut()

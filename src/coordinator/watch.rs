@@ -284,6 +284,10 @@ impl Watch {
         if let Some(meta) = host.meta_mut().filter(|meta| meta.unfit != all) {
             meta.unfit = all;
             host.is_view_stale = true;
+            if host.group().is_some_and(|meta| meta.leading.is_some()) {
+                // The leader's next step moves the watches of a server that is gone.
+                host.with(|_, _| {});
+            }
         }
     }
 }

@@ -127,4 +127,10 @@ pub enum ClientEvent {
     Rationed,
     /// The node may send the large message for which it has asked to this inbox.
     Credit(Bytes),
+    /// Turns [`UseLongAckSubjects`](Self::UseLongAckSubjects) on or off in a running node. Outside a
+    /// domain, the subjects of earlier deliveries stay valid.
+    LongAckSubjects(bool),
+    /// The name of the system account, which the infos of replicated streams and consumers then show as
+    /// `cluster.traffic_account`.
+    TrafficAccount(String),
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::group::{Group, StateMachine};
 use super::member_settings::MemberSettings;
-use crate::cluster::info::{View, allow_for_writes, cluster_info};
+use crate::cluster::info::{View, adapt_for_clients, allow_for_writes, cluster_info};
 use crate::cluster::info_request::Topic;
 use crate::cluster::levels::{add_version, note_stream_level};
 use crate::consumer::Consumer;
@@ -27,9 +27,6 @@ use crate::wire::{
     ClusterInfo, ConsumerInfo, ConsumerInfoResponse, GoTime, ResponseType, SequenceActivity,
     SequencePair, StreamInfo, StreamInfoResponse,
 };
-
-/// The `inactive_threshold` that an ephemeral consumer without one shows, in nanoseconds.
-const EPHEMERAL_THRESHOLD: i64 = 5_000_000_000;
 
 /// The server and cluster names that a group needs for its info.
 #[derive(Clone, Copy, Debug)]
@@ -154,8 +151,7 @@ impl Group {
             info.config.num_replicas = self.member.raft.members().size() as i64;
         }
         if let Some(cluster) = &mut info.cluster {
-            let in_flight = context.limits.append_entries_in_flight;
-            allow_for_writes(cluster, stream.catchup_peers(), in_flight);
+            adapt_for_clients(cluster, &context.out.traffic_account);
         }
         note_stream_level(&mut info.config);
         add_version(&mut info.config.metadata);
@@ -173,13 +169,10 @@ impl Group {
         if let Some(config) = &mut info.config {
             add_version(&mut config.metadata);
             consumer.backlog.add_to(&mut config.metadata);
-            if config.durable_name.is_empty() && config.inactive_threshold == 0 {
-                config.inactive_threshold = EPHEMERAL_THRESHOLD;
-            }
+            config.inactive_threshold = config.effective_inactive_threshold();
         }
         if let Some(cluster) = &mut info.cluster {
-            let in_flight = context.limits.append_entries_in_flight;
-            allow_for_writes(cluster, &CatchupPeers::default(), in_flight);
+            adapt_for_clients(cluster, &context.out.traffic_account);
         }
         let Topic { stream, consumer: name, created, .. } = self.info.topic.clone();
         Some(ConsumerInfo { stream, name: name.unwrap_or_default(), created, ..info })
@@ -330,7 +323,7 @@ fn cluster(
 ) -> ClusterInfo {
     let mut status = raft.status();
     status.leader_since = status.leader_since.map(|since| context.pace.wall.at(since));
-    cluster_info(View {
+    let mut info = cluster_info(View {
         me: raft.me(),
         now: context.now,
         lost_quorum: context.timers.lost_quorum,
@@ -339,7 +332,9 @@ fn cluster(
         group: raft.name().as_str(),
         status: &status,
         catchups,
-    })
+    });
+    allow_for_writes(&mut info, catchups, context.limits.append_entries_in_flight);
+    info
 }
 
 fn add_stream_info(own: &mut Value, stream: &Stream, now: Time, names: Names<'_>) {

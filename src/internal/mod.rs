@@ -22,6 +22,7 @@ pub(crate) mod pairs;
 pub mod random;
 pub(crate) mod resend;
 pub mod sorted;
+pub(crate) mod stored_header;
 pub(crate) mod submitted;
 pub(crate) mod trail;
 pub mod usage;

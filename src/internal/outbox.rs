@@ -56,6 +56,8 @@ pub struct Outbox {
     pub(crate) answered: Vec<usize>,
     /// The streams that serve direct gets, in any account.
     pub(crate) direct_gets: SortedSet<GroupId>,
+    /// See [`TrafficAccount`](crate::event::ClientEvent::TrafficAccount).
+    pub(crate) traffic_account: alloc::string::String,
     /// See [`SystemAccount`](crate::event::ClientEvent::SystemAccount).
     pub(crate) has_system_account: bool,
     /// See [`ClientEvent::CanHold`](crate::event::ClientEvent::CanHold).

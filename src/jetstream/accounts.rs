@@ -278,7 +278,9 @@ impl Accounts {
                     account.handle(groups, *event)
                 });
             }
-            ClientEvent::Stopping | ClientEvent::UseLongAckSubjects => {
+            ClientEvent::Stopping
+            | ClientEvent::UseLongAckSubjects
+            | ClientEvent::LongAckSubjects(_) => {
                 self.with_each(groups, |account, groups| account.handle(groups, event.clone()));
             }
             event => self.global.handle(groups, event),

@@ -103,6 +103,11 @@ impl JetStream {
             }
             ClientEvent::Discarded { subject, reply } => refuse_discarded(groups, &subject, &reply),
             ClientEvent::UseLongAckSubjects => self.parts.link.long_ack_subjects = true,
+            ClientEvent::LongAckSubjects(are_long) => {
+                self.parts.link.long_ack_subjects = are_long;
+                self.parts.delivery.renew_subjects();
+            }
+            ClientEvent::TrafficAccount(name) => groups.out.traffic_account = name,
             ClientEvent::ServeAccounts(_)
             | ClientEvent::EnabledAccounts(_)
             | ClientEvent::Quotas(_)

@@ -14,14 +14,16 @@ use crate::consumer::Backlog;
 use crate::ids::GroupId;
 use crate::raft::{Health, Status};
 use crate::time::{Duration, Time};
-use crate::wire::GoTime;
 use crate::wire::control::Unfit;
+use crate::wire::{GoTime, StorageType};
 
 /// Maximum number of created streams with metrics of their own, and of further unhealthy groups
 /// that a health check names.
 const MAX_DESCRIBED: usize = 256;
 /// The time after its creation for which a stream or consumer counts as healthy.
 const STARTUP_GRACE: Duration = Duration::from_secs(5);
+/// The time after its start for which a server expects to hear from the leaders of its groups.
+const REJOIN_TIME: Duration = Duration::from_secs(10);
 
 /// The health of a server at one moment.
 #[derive(Debug, Default)]
@@ -41,6 +43,9 @@ pub struct Checkup {
     pub warnings: Vec<String>,
     /// The reason why new clients should go to another server.
     pub unready: Option<String>,
+    /// The reason why a server that has restarted may still lack its replicas in memory. The stop of
+    /// another server could then lose them. A group without a leader counts only just after the start.
+    pub refilling: Option<String>,
     /// The number of groups whose proposals this node takes.
     serving: u64,
     /// Those of the problems that clients end by removing messages.
@@ -148,6 +153,9 @@ impl Checkup {
                 health => health,
             };
             let is_healthy = health.is_healthy() || is_starting(node, id, now);
+            if !is_healthy && self.refilling.is_none() && awaits_copy(node, id, now, &health) {
+                self.refilling = Some(format!("{}: {}", named.name, names.readable(&health)));
+            }
             let is_applying = !is_healthy && matches!(health, Health::Applying { .. });
             self.serving += u64::from(node.leadership(id).is_some_and(|it| it.takes_proposals));
             let totals = self.totals.entry(named.kind).or_default();
@@ -218,6 +226,36 @@ fn is_starting(node: &Node, group: GroupId, now: Time) -> bool {
     // A replica from before the start may have data to recover.
     let started = node.pool.home.groups.started.unwrap_or(now);
     created.map(Time::from_nanos).is_some_and(|at| at >= started && now.since(at) < STARTUP_GRACE)
+}
+
+/// Whether a replica in memory lacks data that another server may be about to send. The meta group counts
+/// until it knows those replicas.
+fn awaits_copy(node: &Node, id: GroupId, now: Time, health: &Health) -> bool {
+    let started = node.pool.home.groups.started.unwrap_or(now);
+    let has_leader = node.status(id).is_some_and(|status| status.leader.is_some());
+    if !has_leader && now.since(started) >= REJOIN_TIME {
+        return false;
+    }
+    if node.coordinator.host.groups.meta == Some(id) {
+        return node.coordinator.host.meta().is_some_and(|meta| !meta.was_current());
+    }
+    let group = node.assigned_to(id).and_then(|(key, consumer)| {
+        let stream = node.assignments()?.stream(key)?;
+        Some(match consumer {
+            Some(name) => &stream.consumer(name)?.assignment.group,
+            None => &stream.assignment.group,
+        })
+    });
+    let has_its_data = matches!(
+        health,
+        Health::Applying { .. }
+            | Health::NoLeader { .. }
+            | Health::LeaderSilent { .. }
+            | Health::NoQuorum { .. }
+            | Health::Differs { .. }
+    );
+    !has_its_data
+        && group.is_some_and(|group| group.storage == StorageType::Memory && group.peers.len() > 1)
 }
 
 /// The time at which a client created this stream or consumer.

@@ -12,9 +12,20 @@ use bytes::Bytes;
 use super::Stream;
 use crate::event::ClientMessage;
 use crate::ids::Sequence;
+use crate::internal::stored_header::for_client;
 use crate::subject;
 use crate::subject_transform::Transform;
 use crate::wire::{GoTime, Republish, StreamMessageView};
+
+/// The fields that a republished message gains. The first is only for one without its payload.
+const ADDED: [&str; 6] = [
+    "Nats-Msg-Size",
+    "Nats-Stream",
+    "Nats-Subject",
+    "Nats-Sequence",
+    "Nats-Time-Stamp",
+    "Nats-Last-Sequence",
+];
 
 /// The messages to republish, until the driver next polls.
 #[derive(Debug, Default)]
@@ -75,7 +86,9 @@ impl Stream {
         if rule.headers_only {
             end += &format!("Nats-Msg-Size: {}\r\n", core::mem::take(&mut payload).len());
         }
-        let own = message.header.strip_suffix(b"\r\n").unwrap_or(b"NATS/1.0\r\n");
+        let added = if rule.headers_only { &ADDED[..] } else { &ADDED[1..] };
+        let own = for_client(message.header, !payload.is_empty(), added);
+        let own = own.strip_suffix(b"\r\n").unwrap_or(b"NATS/1.0\r\n");
         self.republisher.queue.push_back(ClientMessage {
             subject: to.into(),
             reply: Bytes::new(),

@@ -11,6 +11,7 @@ use super::retention::limits::allows_rollups;
 use crate::command::Answer;
 use crate::context::Context;
 use crate::ids::{RequestId, Sequence};
+use crate::internal::stored_header::without_status;
 use crate::wire::{ApiError, ApiResponse, ResponseType};
 
 impl Stream {
@@ -41,6 +42,7 @@ impl Stream {
         request: RequestId,
         (subject, header, payload): (Bytes, Bytes, Bytes),
     ) -> Option<Proposal> {
+        let header = without_status(header);
         let message = Published { subject, header, payload, origin: Origin::of(context, request) };
         self.submit(context, request, message)
     }

@@ -174,6 +174,7 @@ fn clients_of_the_routers_get_what_is_promised() {
             "crashes",
             "messages pulled",
             "messages pushed",
+            "messages watched",
             "publishes refused by quotas",
             "routes lost",
         ],

@@ -483,13 +483,13 @@ fn each_policy_has_the_start_that_it_needs() {
 }
 
 #[test]
-fn only_a_cluster_accepts_a_repeated_creation_of_an_ephemeral_consumer() {
-    for (count, expected) in [(1, Some(10148)), (3, None)] {
+fn a_repeated_creation_of_an_ephemeral_consumer_succeeds() {
+    for count in [1, 3] {
         let mut servers = crate::rig::Servers::serving(count);
         servers.js_create(serde_json::json!({ "name": "S" }));
         let request = r#"{"stream_name":"S","action":"create","config":{"name":"C"}}"#;
         let codes = [(); 2].map(|()| crate::rig::code(&servers.js("CONSUMER.CREATE.S.C", request)));
-        assert_eq!(codes, [None, expected]);
+        assert_eq!(codes, [None, None]);
     }
 }
 

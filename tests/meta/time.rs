@@ -197,15 +197,6 @@ fn a_leader_makes_up_for_the_firings_that_a_slow_commit_has_delayed() {
 }
 
 #[test]
-fn a_firing_does_not_end_the_schedule_on_its_target() {
-    let mut servers = stream(1, json!({}));
-    publish(&mut servers, 1..2, "Nats-Schedule: @every 10s|Nats-Schedule-Target: s.out");
-    publish(&mut servers, 2..3, "Nats-Schedule: @every 7s|Nats-Schedule-Target: s.1");
-    servers.wait(Duration::from_secs(12));
-    assert_eq!(state(&mut servers, "messages"), 4);
-}
-
-#[test]
 fn no_reader_gets_a_message_between_its_expiry_and_the_next_removal() {
     let mut servers = stream(1, json!({ "max_age": 2_000_000_000 }));
     servers.js_consumer("S", "C", json!({}));

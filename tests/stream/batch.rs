@@ -156,7 +156,6 @@ fn a_message_that_cannot_be_stored_refuses_its_whole_batch() {
         ("s.x", "Nats-Expected-Last-Sequence: 4", error(400, 10164, constant)),
         ("s.x", "Nats-Expected-Last-Sequence: 9", wrong(4)),
         ("s.1", "Nats-Expected-Last-Subject-Sequence: 0", error(400, 10164, constant)),
-        ("s.f", "Nats-Expected-Last-Subject-Sequence: 0", error(400, 10164, constant)),
         ("s.a", "Nats-Expected-Last-Subject-Sequence: 7", wrong(1)),
         ("s.1", "Nats-Rollup: sub", error(500, 10111, "batch rollup sub invalid")),
         ("s.x", "Nats-Rollup: all", error(500, 10111, "batch rollup all invalid")),
@@ -177,6 +176,8 @@ fn a_message_that_cannot_be_stored_refuses_its_whole_batch() {
             assert_eq!(last, error(503, 10077, why));
         }
     }
+    let racing = fields("race", 1, &format!("Nats-Expected-Last-Subject-Sequence: 0\r\n{COMMIT}"));
+    assert_eq!(pair.publish_with("s.f", &racing, "x").after_race(), wrong(3));
     let next = pair.publish("s.z", "x").commit();
     assert_eq!((pair.one.answer(in_flight), next), (ack(3), ack(4)));
     pair.assert_same();

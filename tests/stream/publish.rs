@@ -83,10 +83,12 @@ fn the_last_sequence_of_a_subject_is_expected() {
     let mut pair = Pair::plain();
     let expect = |n: u64| format!("Nats-Expected-Last-Subject-Sequence: {n}");
     let first = pair.publish_with("s.a", &expect(0), "x").id;
-    let in_flight = pair.publish_with("s.a", &expect(0), "x").answer();
-    assert_eq!(in_flight, error(400, 10164, "wrong last sequence"));
-    let other = pair.publish_with("s.b", &expect(0), "x").commit();
+    let [loser, guesser] = [0, 1].map(|last| pair.publish_with("s.a", &expect(last), "x").id);
+    assert!(!pair.one.answered(loser), "the first may still be lost");
+    let other = pair.publish_with("s.b", &expect(0), "x").after_race();
     assert_eq!((pair.one.answer(first), other), (ack(1), ack(2)));
+    assert_eq!(pair.one.answer(loser), error(400, 10071, "wrong last sequence: 1"));
+    assert_eq!(pair.one.answer(guesser), error(400, 10164, "wrong last sequence"));
     let wrong = pair.publish_with("s.a", &expect(2), "x").answer();
     assert_eq!(wrong, error(400, 10071, "wrong last sequence: 1"));
     let wild = format!("{}\r\nNats-Expected-Last-Subject-Sequence-Subject: s.*", expect(2));

@@ -196,6 +196,17 @@ fn a_scheduled_message_that_cannot_be_stored_is_sent_later() {
     pair.assert_same();
 }
 
+#[test]
+fn a_firing_ends_the_schedule_on_its_target() {
+    let mut pair = Pair::new(&scheduling());
+    for (subject, seconds, target) in [("s.b", 7, "s.c"), ("s.a", 2, "s.b")] {
+        let fields = schedule(&pair.one, seconds, target);
+        pair.publish_with(subject, &fields, "x").commit();
+    }
+    pair.run_for_ms(10_000);
+    assert_eq!(pair.one.kept(), [1, 3]);
+}
+
 /// A client that could set it could make the stream remove any message.
 #[test]
 fn only_schedules_set_the_scheduler_header() {

@@ -66,10 +66,12 @@ fn a_leader_looks_up_what_is_stored() {
     let wrong = pair.publish_with("s.a.y", &expects(0), "x").answer();
     assert_eq!(wrong, error(400, 10071, "wrong last sequence: 1"));
     let right = pair.publish_with("s.a.y", &expects(1), "x").id;
-    assert_contains(pair.publish_with("s.a.z", &expects(1), "x").answer(), "10164");
+    let loser = pair.publish_with("s.a.z", &expects(1), "x").id;
     assert_contains(pair.publish("s.a.z", "x").answer(), "maximum messages per subject");
     pair.commit();
+    pair.propose_own();
     assert_eq!(pair.one.answer(right), ack(2));
+    assert_eq!(pair.one.answer(loser), error(400, 10071, "wrong last sequence: 2"));
     assert_eq!(pair.publish("s.b.z", "x").commit(), ack(3));
     assert_eq!(pair.two.subjects(), ["t.a", "t.a", "t.b"]);
     pair.assert_same();

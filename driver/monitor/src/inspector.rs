@@ -19,8 +19,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::answers::{Answers, Reservation};
 use super::jetstream::{JetStreamSample, is_set, shows_accounts, text};
 use super::pace::Pace;
+use super::process::Process;
 use super::raftz::raftz;
-use super::system::{add_process, now};
+use super::system::now;
 use super::{AccountLimits, Infos, Peers, Probe, Purpose, Sample};
 
 /// Time for the event loop to answer a probe.
@@ -101,6 +102,11 @@ pub struct Inspector {
     about: watch::Sender<Arc<About>>,
     /// See [`tolerate_shortages`](Self::tolerate_shortages).
     tolerates_shortages: Arc<AtomicBool>,
+    /// See [`set_global_account_reachable`](Self::set_global_account_reachable).
+    reaches_global_account: Arc<AtomicBool>,
+    /// Whether the server has had all its replicas in memory since its start.
+    was_refilled: Arc<AtomicBool>,
+    pub(crate) process: Arc<Process>,
     /// The address of the HTTP server.
     pub(crate) http: Arc<OnceLock<SocketAddr>>,
     pub(crate) started: SystemTime,
@@ -120,6 +126,9 @@ impl Inspector {
             responses: Arc::default(),
             http: Arc::default(),
             tolerates_shortages: Arc::default(),
+            reaches_global_account: Arc::new(true.into()),
+            was_refilled: Arc::default(),
+            process: Arc::new(Process::new()),
         }
     }
 
@@ -136,6 +145,18 @@ impl Inspector {
     /// clients can end that, and an orchestrator sends none to a server that fails its startup probe.
     pub fn tolerate_shortages(&self) {
         self.tolerates_shortages.store(true, Ordering::Relaxed);
+    }
+
+    /// Sets whether any client can use the global account. If none can, the pages on JetStream show it
+    /// only while it has messages.
+    pub fn set_global_account_reachable(&self, is_reachable: bool) {
+        self.reaches_global_account.store(is_reachable, Ordering::Relaxed);
+    }
+
+    /// Takes a reading of the processor time. The pages show the load since the last reading that is a
+    /// second old, and take readings themselves.
+    pub fn note_load(&self) {
+        self.process.load();
     }
 
     /// Whether this node takes the proposals of all groups. Unlike the pages, this is not rate limited.
@@ -244,7 +265,7 @@ impl Inspector {
     pub(crate) async fn with_usage(&self, mut page: Value) -> Value {
         let about = self.about();
         page["jetstream"] = json!({});
-        add_process(&mut page, self.started.elapsed().unwrap_or_default());
+        self.process.add_to(&mut page);
         // The rest of the page matters most when the node is stalled.
         if !about.disabled
             && let totals = self.describe(Infos::Totals, move |it| it.varz(&about))
@@ -261,7 +282,8 @@ impl Inspector {
         describe: impl FnOnce(&JetStreamSample) -> T + Send + 'static,
     ) -> Result<T, String> {
         let turn = if infos > Infos::Meta { Some(self.answers.take_turn().await) } else { None };
-        let sample = self.replicas(infos).await?;
+        let mut sample = self.replicas(infos).await?;
+        sample.hides_idle_global = !self.reaches_global_account.load(Ordering::Relaxed);
         // The page is about as large as the sample.
         let reservation = self.reserve(2 * sample.bytes());
         off_thread(move || {
@@ -297,7 +319,7 @@ impl Inspector {
         }
         // An import may wait for a server that an orchestrator starts only once this one is ready.
         if is_set(options, &["js-server-only"]) {
-            return self.ask(Purpose::Readiness).await?.health.unready.map_or(Ok(Vec::new()), Err);
+            return self.check_readiness().await.map(|()| Vec::new());
         }
         self.about().page("healthz", options).transpose()?;
         let mut health = self.sample(Purpose::Health).await?.health;
@@ -308,6 +330,20 @@ impl Inspector {
         let mut warnings = if tolerates { health.take_shortages() } else { Vec::new() };
         warnings.extend(health.warnings.iter().map(|warning| printable(warning).into()));
         verdict(&health).map(|()| warnings)
+    }
+
+    /// A rolling restart may wait only for this, so the first success waits for the replicas in memory. Later
+    /// ones do not: under overload, every server could have one that lags.
+    async fn check_readiness(&self) -> Result<(), String> {
+        self.ask(Purpose::Readiness).await?.health.unready.map_or(Ok(()), Err)?;
+        if !self.was_refilled.load(Ordering::Relaxed) {
+            let health = self.ask(Purpose::Health).await?.health;
+            if let Some(why) = health.refilling {
+                return Err(format!("the server is still rejoining: {}", printable(&why)));
+            }
+            self.was_refilled.store(!health.groups.is_empty(), Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// Fails with one line for each problem of the node, or else returns one for each warning.

@@ -28,6 +28,8 @@ pub(crate) struct JetStreamSample {
     pub(crate) next: Option<GroupId>,
     /// The names of the further accounts.
     accounts: Vec<String>,
+    /// Whether no client can use the global account.
+    pub(crate) hides_idle_global: bool,
     /// The bytes of each account on all servers, in memory and in files.
     account_bytes: BTreeMap<String, [u64; 2]>,
     totals: ReplicaTotals,
@@ -69,15 +71,11 @@ impl Replica {
         if let Some(created) = self.created {
             info["created"] = json!(created);
         }
-        if !self.leads && info["cluster"]["leader"].is_string() {
-            // A follower hears only from the leader.
-            let members = info["jetwake"]["members"].as_array().into_iter().flatten();
-            let others = members.filter_map(Value::as_str).filter(|name| *name != self.server);
-            let describe = |name| {
-                let peer = PeerId::from_name(name).to_string();
-                json!({ "name": name, "current": info["cluster"]["leader"] == name, "active": 0, "peer": peer })
-            };
-            info["cluster"]["replicas"] = others.map(describe).collect();
+        if let Some(name) = info["cluster"]["leader"].as_str().filter(|_| !self.leads) {
+            // A follower hears only from the leader, and cannot tell whether the others are current.
+            let peer = PeerId::from_name(name).to_string();
+            let leader = json!({ "name": name, "current": true, "active": 0, "peer": peer });
+            info["cluster"]["replicas"] = json!([leader]);
         }
         if let Some((stream, _)) =
             self.split_name().1.split_once('.').filter(|_| self.kind == Kind::Consumer)
@@ -164,6 +162,7 @@ impl JetStreamSample {
             replicas: replicas.collect(),
             next: rest.next().map(|(id, _)| id),
             accounts,
+            hides_idle_global: false,
             totals: ReplicaTotals::of(node),
             domain: node.config().domain.clone(),
             max_memory: server.map_or(0, |server| signed(server.memory)),
@@ -208,6 +207,12 @@ impl JetStreamSample {
         ill.map_or(Ok(()), |it| Err(failure(503, &format!("{}: {}", it.name, it.health))))
     }
 
+    fn usable_accounts(&self) -> impl Iterator<Item = &str> {
+        let has_messages = self.account_bytes.get(GLOBAL).is_some_and(|bytes| *bytes != [0; 2]);
+        let global = (!self.hides_idle_global || has_messages).then_some(GLOBAL);
+        self.accounts.iter().map(String::as_str).chain(global)
+    }
+
     fn of(&self, kind: Kind) -> impl Iterator<Item = &Replica> {
         self.replicas.iter().filter(move |replica| replica.kind == kind)
     }
@@ -225,7 +230,7 @@ impl JetStreamSample {
             "storage": sizes.file_bytes,
             "reserved_memory": sizes.reserved_memory,
             "reserved_storage": sizes.reserved_files,
-            "accounts": self.accounts.len() + 1,
+            "accounts": self.usable_accounts().count(),
             "ha_assets": self.totals.replicated,
             "api": { "level": API_LEVEL, "total": self.api_requests, "errors": self.api_errors },
         })
@@ -248,7 +253,7 @@ impl JetStreamSample {
         let peer = cluster["leader"].as_str().map(|name| PeerId::from_name(name).to_string());
         json!({
             "name": about.cluster, "leader": cluster["leader"], "peer": peer,
-            "replicas": cluster["replicas"],
+            "replicas": if meta.leads { &cluster["replicas"] } else { &Value::Null },
             "cluster_size": size, "quorum_needed": size / 2 + 1, "pending": 0,
             "snapshot": { "pending_entries": log.records, "pending_size": log.bytes },
         })
@@ -262,7 +267,7 @@ impl JetStreamSample {
         let totals = &self.totals;
         let mut page = json!({
             "server_id": about.id, "now": humantime::format_rfc3339_nanos(super::system::now()).to_string(),
-            "config": self.config(about), "limits": about.limits, "total": self.accounts.len() + 1, "meta_cluster": self.meta(about),
+            "config": self.config(about), "limits": about.limits, "total": self.usable_accounts().count(), "meta_cluster": self.meta(about),
             "streams": totals.streams, "streams_leader": totals.streams_led,
             "consumers": totals.consumers, "consumers_leader": totals.consumers_led,
             "messages": totals.messages, "bytes": totals.memory_bytes + totals.file_bytes,
@@ -278,8 +283,8 @@ impl JetStreamSample {
     fn with_accounts(&self, page: &Value, about: &About, options: &Value) -> Option<String> {
         let with_streams = is_set(options, &["streams", "consumers", "consumer"]);
         let named = text(options, &["account", "acc"]);
-        let known = self.accounts.iter().map(String::as_str).chain([GLOBAL]);
-        let mut accounts: BTreeMap<_, _> = known.map(|name| (name, Vec::new())).collect();
+        let mut accounts: BTreeMap<_, _> =
+            self.usable_accounts().map(|name| (name, Vec::new())).collect();
         for stream in self.of(Kind::Stream) {
             accounts.entry(stream.split_name().0).or_default().push(stream);
         }

@@ -14,6 +14,7 @@ mod latency;
 mod metrics;
 mod pace;
 mod probe;
+mod process;
 mod raftz;
 mod status;
 mod system;

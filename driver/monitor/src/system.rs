@@ -2,7 +2,7 @@
 //! Upstream: `events.go`.
 
 use std::sync::atomic::Ordering;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use humantime::format_rfc3339_nanos;
 use jetwake_net::transport::nats::NatsAccess;
@@ -13,7 +13,7 @@ use super::inspector::failure;
 use super::{About, Inspector};
 
 /// The version of nats-server whose responses these are. The tools enable features by it.
-const VERSION: &str = "2.15.3";
+const VERSION: &str = "2.15.4";
 /// The capabilities in a response: JetStream, and binary stream snapshots.
 const FLAGS: u64 = 3;
 
@@ -164,21 +164,4 @@ pub fn envelope(server: Value, result: Result<Value, Value>) -> Value {
         }
     }
     response
-}
-
-/// Adds the process's resident memory, and its mean use of a processor in percent. Both are zero
-/// on a system without `/proc`.
-pub(crate) fn add_process(page: &mut Value, uptime: Duration) {
-    let read =
-        |file: &str| std::fs::read_to_string(format!("/proc/self/{file}")).unwrap_or_default();
-    let (status, stat) = (read("status"), read("stat"));
-    let resident = status
-        .split_once("VmRSS:")
-        .and_then(|(_, rest)| rest.split_whitespace().next()?.parse::<u64>().ok());
-    // After the name: user and system time are the 12th and 13th fields, in hundredths of a second.
-    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
-    let ticks: f64 = fields.skip(11).take(2).filter_map(|field| field.parse::<f64>().ok()).sum();
-    page["mem"] = (resident.unwrap_or(0) << 10).into();
-    page["cpu"] = (ticks / uptime.as_secs_f64().max(1.0)).round().into();
-    page["cores"] = std::thread::available_parallelism().map_or(1, usize::from).into();
 }

@@ -57,7 +57,11 @@ pub fn number(text: &str, is_size: bool) -> Option<i128> {
 /// Escapes control characters, so that untrusted text cannot move a terminal's cursor or start a
 /// new line: ESC becomes `\x1b`.
 pub fn printable(text: &str) -> Cow<'_, str> {
-    if !text.contains(char::is_control) {
+    // These reverse the direction in which a terminal or a page shows the text after them.
+    let reorders =
+        |character| matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let is_control = |character: char| character.is_control() || reorders(character);
+    if !text.contains(is_control) {
         return Cow::Borrowed(text);
     }
     let mut escaped = String::with_capacity(text.len() + 8);
@@ -66,7 +70,7 @@ pub fn printable(text: &str) -> Cow<'_, str> {
             '\0'..='\x1f' | '\x7f' => {
                 escaped.extend((character as u8).escape_ascii().map(char::from));
             }
-            _ if character.is_control() => escaped.extend(character.escape_unicode()),
+            _ if is_control(character) => escaped.extend(character.escape_unicode()),
             _ => escaped.push(character),
         }
     }

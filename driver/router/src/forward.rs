@@ -16,6 +16,7 @@ use crate::frame::{Audience, Frame, Leg, Order, Routed};
 use crate::holds::keep_for_client;
 use crate::output::SHARED_FROM;
 use crate::protocol::{Message, write_head};
+use crate::pulls;
 
 /// The number of times that a message may take one route. A member may leave and join meanwhile.
 const MAX_VISITS: usize = 3;
@@ -121,6 +122,9 @@ impl Router {
         {
             let open = self.routes.values().filter(|id| !self.is_overfull(**id, routed.space));
             transit.routes.extend(open.map(|id| (*id, Vec::new())));
+        }
+        if matches!(origin, Origin::Client(_)) && !transit.routes.is_empty() {
+            pulls::note(self, routed.space, &routed.message);
         }
         for (id, queues) in &transit.routes {
             self.send_on_route(*id, queues, &transit);

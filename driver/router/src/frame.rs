@@ -104,6 +104,10 @@ pub(crate) enum Frame<'a> {
     /// A numbered [`Barrier`](crate::Barrier), and the response to one.
     Barrier(u64),
     Passed(u64),
+    /// Ends the [pulls](crate::pulls) to a subject.
+    EndPulls(Space, &'a [u8]),
+    /// The sender's [`id`](crate::Identity::id).
+    ServerId(&'a [u8]),
 }
 
 impl<'a> Frame<'a> {
@@ -173,6 +177,8 @@ impl<'a> Frame<'a> {
                 write(15, space, 0, &[inbox, &bytes.to_le_bytes()])
             }
             Self::Credit(space, inbox) => write(16, space, 0, &[inbox]),
+            Self::EndPulls(space, subject) => write(17, space, 0, &[subject]),
+            Self::ServerId(id) => write(18, Space::GLOBAL, 0, &[id]),
             Self::Barrier(number) => write(13, Space::GLOBAL, 0, &[&number.to_le_bytes()]),
             Self::Passed(number) => write(14, Space::GLOBAL, 0, &[&number.to_le_bytes()]),
             Self::Response(Message { subject, reply, header, payload }) => {
@@ -239,6 +245,8 @@ impl<'a> Frame<'a> {
                 bytes: u64::from_le_bytes(next()?.try_into().ok()?),
             },
             16 => Self::Credit(space, next()?),
+            17 => Self::EndPulls(space, next()?),
+            18 => Self::ServerId(next()?),
             3..=9 => {
                 let message =
                     Message { subject: next()?, reply: next()?, header: next()?, payload: next()? };

@@ -46,6 +46,7 @@ mod output;
 mod policy;
 mod protocol;
 mod publish;
+mod pulls;
 mod rooms;
 mod route;
 mod router;
@@ -69,7 +70,7 @@ pub use protocol::Connect;
 pub use router::{Counters, Router};
 
 /// The nats-server version that the router announces. Libraries enable features by it.
-pub const NATS_VERSION: &str = "2.15.3";
+pub const NATS_VERSION: &str = "2.15.4";
 
 /// The server as it describes itself in `INFO`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -122,6 +123,8 @@ pub struct Limits {
     pub max_payload: usize,
     /// Maximum bytes of an operation's arguments. A longer line closes the connection.
     pub max_control_line: usize,
+    /// The same for `CONNECT`, if that has a limit of its own.
+    pub max_connect_line: Option<usize>,
     /// Maximum clients. Further clients get an error.
     pub max_connections: usize,
     /// Maximum subscriptions of one client. Further subscriptions get an error.
@@ -154,6 +157,7 @@ impl Default for Limits {
         Self {
             max_payload: 1 << 20,
             max_control_line: 4096,
+            max_connect_line: None,
             max_connections: 65_536,
             max_subscriptions: usize::MAX,
             max_pending: 64 << 20,

@@ -21,6 +21,7 @@ use crate::gets::{GetLane, Sender};
 use crate::holds;
 use crate::operator::is_ticket;
 use crate::protocol::{Message, is_one_argument};
+use crate::pulls;
 use crate::table::{Entry, Key, Members};
 
 /// The bytes that an event counts beyond its contents.
@@ -265,6 +266,10 @@ impl Router {
                 self.broadcast(&Frame::Release(space, name.as_bytes()));
                 holds::release(self, space, name.as_bytes());
             }
+            ClientCommand::EndPulls(subject) => {
+                self.broadcast(&Frame::EndPulls(space, subject));
+                pulls::end(self, space, subject);
+            }
             ClientCommand::Reroute(message) => holds::route(self, space, message, None),
             ClientCommand::AskForCredit(inbox, bytes) => {
                 credits::ask(self, space, inbox, bytes.get(), None)
@@ -314,7 +319,7 @@ impl Router {
         let (members, present, key) = (entry.local(), entry.has_clients(), entry.key.clone());
         self.table.prune(id);
         self.table.plan_release(self.now);
-        self.memory.hold(Part::Subscriptions, self.table.bytes());
+        pulls::count(self);
         if members != before.0 {
             self.announce(&key, members);
         }

@@ -23,6 +23,13 @@ struct Rule {
     queues: Vec<Box<[u8]>>,
 }
 
+impl Rule {
+    /// Whether a denial applies to a subscriber in this queue group.
+    fn covers(&self, queue: &[u8]) -> bool {
+        self.is_plain || !queue.is_empty() && self.queues.iter().any(|it| matches(it, queue))
+    }
+}
+
 #[derive(Debug)]
 struct RuleSet(FilterTree<Rule>);
 
@@ -82,9 +89,7 @@ impl Policy {
 
     /// Whether a subscriber in this queue group must not get a subject.
     pub(crate) fn hides(&self, subject: &[u8], queue: &[u8]) -> bool {
-        self.may_not_subscribe.any(subject, |rule| {
-            rule.is_plain || !queue.is_empty() && rule.queues.iter().any(|it| matches(it, queue))
-        })
+        self.may_not_subscribe.any(subject, |rule| rule.covers(queue))
     }
 
     /// A filter that is denied only in part is allowed, and each delivery is checked.
@@ -97,7 +102,10 @@ impl Policy {
                 is_subset(filter, &rule.filter) && if by_queue { names() } else { rule.is_plain }
             })
         });
-        is_allowed && !self.hides(filter, queue)
+        let is_denied = self
+            .may_not_subscribe
+            .any(filter, |rule| is_subset(filter, &rule.filter) && rule.covers(queue));
+        is_allowed && !is_denied
     }
 }
 

@@ -65,6 +65,11 @@ pub(crate) enum Parsed<T> {
     Needs(usize),
 }
 
+/// Whether the input begins like `CONNECT`, as far as it has arrived.
+fn may_be_connect(input: &[u8]) -> bool {
+    input.iter().zip(b"CONNECT").all(|(found, expected)| found.eq_ignore_ascii_case(expected))
+}
+
 /// Parses one operation. Before its login, a client may only send `CONNECT`, so that it cannot
 /// make the server buffer a payload.
 pub(crate) fn parse<'a>(
@@ -72,7 +77,11 @@ pub(crate) fn parse<'a>(
     limits: &Limits,
     is_admitted: bool,
 ) -> Result<Parsed<Operation<'a>>, Violation> {
-    let longest = limits.max_control_line.saturating_add(LINE_OVERHEAD);
+    let max_line = match limits.max_connect_line {
+        Some(max) if may_be_connect(input) => max,
+        _ => limits.max_control_line,
+    };
+    let longest = max_line.saturating_add(LINE_OVERHEAD);
     let Some(end) = memchr::memchr(b'\n', &input[..input.len().min(longest)]) else {
         if input.len() >= longest {
             return Err(CONTROL_LINE);
@@ -83,7 +92,7 @@ pub(crate) fn parse<'a>(
     let verb_end = line.iter().position(|byte| is_space(*byte) || *byte == b'{');
     let (verb, rest) = line.split_at(verb_end.unwrap_or(line.len()));
     let rest = rest.trim_ascii_start();
-    if rest.len() > limits.max_control_line {
+    if rest.len() > max_line {
         return Err(CONTROL_LINE);
     }
     let is = |name: &str| verb.eq_ignore_ascii_case(name.as_bytes());

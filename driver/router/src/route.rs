@@ -19,6 +19,7 @@ use crate::forward::Origin;
 use crate::frame::Frame;
 use crate::holds;
 use crate::protocol::{Parsed, Violation};
+use crate::pulls;
 use crate::router::Orphan;
 use crate::table::{Key, Members};
 use crate::trace::TraceOptions;
@@ -32,6 +33,8 @@ const SUSPECT_INTERVALS: u32 = 2;
 #[derive(Debug, Default)]
 pub(crate) struct Route {
     pub(crate) name: String,
+    /// The other server's ID. One of 0.3.0 does not tell it.
+    pub(crate) id: Option<String>,
     /// The other node's address for clients, or empty.
     address: String,
     /// Likewise for WebSocket clients.
@@ -73,6 +76,7 @@ impl Router {
         }
         let [standard, websocket] = self.own_addresses().map(str::as_bytes);
         Frame::Address { standard, websocket }.write(&self.accounts, &mut frames);
+        Frame::ServerId(self.identity.id.as_bytes()).write(&self.accounts, &mut frames);
         Frame::Barrier(self.barrier.0).write(&self.accounts, &mut frames);
         self.write(id, |out| *out = frames);
         self.set_timer(id, Some(now + PING_INTERVAL));
@@ -210,6 +214,10 @@ impl Router {
                 self.holds.begin(self.now, space, name, subjects)
             }
             Frame::Release(space, name) => holds::release(self, space, name),
+            Frame::EndPulls(space, subject) => pulls::end(self, space, subject),
+            Frame::ServerId(text) => {
+                self.route_mut(id).id = Some(String::from_utf8_lossy(text).into())
+            }
             Frame::Barrier(number) => self.write_frame(id, &Frame::Passed(number)),
             Frame::Passed(number) => {
                 self.route_mut(id).confirmed = Some(number);

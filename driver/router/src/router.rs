@@ -28,6 +28,7 @@ use crate::operator::{Events, Requests, Tickets};
 use crate::output::Output;
 use crate::policy::Policies;
 use crate::protocol::{AUTHORIZATION, Parsed};
+use crate::pulls::{self, Pulls};
 use crate::rooms::News;
 use crate::route::MAX_ROUTE_PENDING;
 use crate::table::Table;
@@ -98,6 +99,7 @@ pub struct Router {
     pub(crate) has_node: bool,
     pub(crate) is_node_withdrawn: bool,
     pub(crate) holds: Holds,
+    pub(crate) pulls: Pulls,
     /// The last one that was sent.
     pub(crate) barrier: Barrier,
     /// The queue of each account that has JetStream, by its number.
@@ -137,6 +139,7 @@ impl Router {
             has_node: true,
             is_node_withdrawn: false,
             holds: Holds::default(),
+            pulls: Pulls::default(),
             barrier: Barrier(0),
             node: vec![NodeQueue::default()],
             busy_accounts: SortedSet::new(),
@@ -320,6 +323,7 @@ impl Router {
             self.holds.deadline(),
             self.memory.credits.deadline(),
             self.table.release_at,
+            self.pulls.prune_at,
         ]
         .into_iter()
         .flatten()
@@ -334,7 +338,8 @@ impl Router {
         holds::expire(self);
         self.memory.credits.expire(now);
         self.table.expire(now);
-        self.memory.hold(Part::Subscriptions, self.table.bytes());
+        self.pulls.expire(now);
+        pulls::count(self);
         self.intake.expire(now, &mut self.connections);
         if self.sweep_at <= now {
             self.sweep_at = now + ORPHAN_PAUSE;

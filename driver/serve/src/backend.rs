@@ -117,7 +117,7 @@ impl Backend {
                 domain: config.domain.clone(),
                 is_standalone: config.is_standalone(),
             };
-            Self::start_node(shared, parts, reports).await
+            Self::start_node(shared, parts, config.system_account_name().into(), reports).await
         } else if config.is_clustered() {
             let config = config.clone();
             let run = move |started, stop| RoutesOnly::run(config, started, stop);
@@ -132,6 +132,7 @@ impl Backend {
     async fn start_node(
         shared: &Arc<Shared>,
         parts: NodeParts,
+        traffic_account: String,
         reports: Reports,
     ) -> Result<Self, ServeError> {
         let is_standalone = parts.is_standalone;
@@ -141,6 +142,7 @@ impl Backend {
                 system_account(identity),
                 enabled(identity.accounts.clone()),
                 ClientEvent::CanHold,
+                ClientEvent::TrafficAccount(traffic_account),
             ];
             state.settings.splice(
                 ..0,

@@ -50,40 +50,65 @@ impl Config {
     }
 
     fn apply(&mut self, value: &syntax::Value) -> Result<()> {
-        let mut config = self.clone();
-        let reading = Reading { nats_defaults: self.nats_defaults, notes: Vec::new().into() };
+        let (mut config, reading) = (self.clone(), Reading::new(self.nats_defaults));
         let mut top = Setting { name: String::new(), value, reading: &reading }.block()?;
         // First, because the other keys may make no sense without such a feature.
         ignore_free_leaf_port(&mut top);
-        top.allow_unused(LACKING)?;
-        addresses(&mut top, &mut config)?;
-        limits(&mut top, &mut config)?;
-        process(&mut top, &mut config)?;
-        users::read(&mut top, &mut config)?;
-        tls::read(&mut top, &mut config)?;
-        websocket::read(&mut top, &mut config)?;
-        top.get("jetstream", |it| jetstream::jetstream(it, &mut config))?;
-        top.get("cluster", |it| cluster::cluster(it, &mut config))?;
-        top.set("store_dir storedir", &mut config.store_dir, path)?;
-        if let Some(tags) = top.take("server_tags")? {
-            config.jetstream_settings().tags = tls::texts(&tags)?;
-        }
-        if let Some(mut flags) = top.get("feature_flags", Setting::block)? {
-            let is_set = flags.get("js_ack_fc_v2", Setting::boolean)?.unwrap_or(false);
-            config.jetstream_settings().js_ack_fc_v2 = is_set;
-            flags.finish()?;
+        top.allow_unused(LACKING);
+        let mut is_complete = true;
+        for section in [addresses, limits, process, users::read, tls::read, websocket::read, node] {
+            is_complete &= reading.attempt(|| section(&mut top, &mut config)).is_some();
         }
         top.ignore(TUNING);
+        // A section that has ended early leaves keys that it knows.
+        if is_complete {
+            top.finish();
+        }
+        reading.verdict()?;
         config.notes.extend(reading.notes.take());
-        top.finish().map(|()| *self = config)
+        *self = config;
+        Ok(())
+    }
+}
+
+/// Reads the keys of JetStream and the cluster.
+fn node(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
+    top.get("jetstream", |it| jetstream::jetstream(it, config))?;
+    top.get("cluster", |it| cluster::cluster(it, config))?;
+    top.set("store_dir storedir", &mut config.store_dir, path)?;
+    if let Some(tags) = top.get("server_tags", tls::texts)? {
+        config.jetstream_settings().tags = tags;
+    }
+    if let Some(mut flags) = top.get("feature_flags", Setting::block)? {
+        let is_set = flags.get("js_ack_fc_v2", Setting::boolean)?.unwrap_or(false);
+        config.jetstream_settings().js_ack_fc_v2 = is_set;
+        // No flag guards anything, and nats-server starts with one that it does not know.
+        for (_, flag) in flags.rest() {
+            flag.warn("has no effect in jetwake");
+        }
+    }
+    top.get("allowed_algorithms", check_algorithms).map(drop)
+}
+
+/// Accepts a list of signature algorithms that has the only one which jetwake knows.
+fn check_algorithms(setting: &Setting<'_>) -> Result<()> {
+    let is_known = |name: &String| ["ed25519", "ed25519-nkey"].contains(&&*name.to_lowercase());
+    match tls::texts(setting)?.iter().any(is_known) {
+        true => Ok(()),
+        false => Err(setting.error("expected ed25519 among them: jetwake supports no other")),
     }
 }
 
 /// Accepts a block for leaf nodes that only asks for a free port, as test rigs do. No leaf node knows that.
 fn ignore_free_leaf_port(top: &mut Block<'_>) {
     let is_unused = |setting: &Setting<'_>| {
-        let (mut block, mut host, mut port) = (setting.block().ok()?, String::new(), 1);
-        listen(&mut block, &mut host, &mut port).and(block.finish()).ok().filter(|()| port == 0)
+        // The faults of this trial do not count.
+        let reading = &Reading::new(setting.reading.nats_defaults);
+        let trial = Setting { reading, ..setting.clone() };
+        let (mut block, mut host, mut port) = (trial.block().ok()?, String::new(), 1);
+        listen(&mut block, &mut host, &mut port).ok()?;
+        block.finish();
+        reading.verdict().ok().filter(|()| port == 0)
     };
     for setting in top.take_if("leafnodes leaf", |it| is_unused(it).is_some()) {
         setting.warn("has no effect: `jetwake serve` accepts no leaf nodes");
@@ -176,6 +201,9 @@ fn limits(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
             .flatten()
             .unwrap_or(*target);
     }
+    let max_connect_line =
+        top.get("max_connect_line", |it| it.note(&mut config.places, "max_connect_line").limit())?;
+    limits.max_connect_line = max_connect_line.flatten().or(limits.max_connect_line);
     // Zero or less admits no client.
     top.set("max_connections max_conn", &mut limits.max_connections, |it| {
         Ok(it.limit()?.unwrap_or(0))

@@ -341,6 +341,7 @@ impl Config {
         let ranges = [
             ("max_payload", max_payload, MAX_PAYLOAD),
             ("max_control_line", max_control_line, MAX_CONTROL_LINE),
+            ("max_connect_line", self.limits.max_connect_line.unwrap_or(1), MAX_CONTROL_LINE),
         ];
         if let Some((name, found, most)) =
             ranges.iter().find(|(_, it, most)| !(1..=*most).contains(it))

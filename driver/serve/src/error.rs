@@ -30,6 +30,9 @@ pub enum ServeError {
         /// The cause.
         why: String,
     },
+    /// A configuration has several faults, which are shown one to a line.
+    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
+    Several(Vec<Self>),
     /// An operation of the system failed.
     #[error("cannot {operation}: {why}")]
     Io {

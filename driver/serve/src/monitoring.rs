@@ -110,6 +110,7 @@ impl Monitoring {
     /// Applies the settings that a reload can change.
     pub(crate) fn configure(&self, config: &Config) {
         self.settings.send_replace(Settings::of(config));
+        self.inspector.set_global_account_reachable(self.shared.gate().reaches_global_account());
         let jetstream = config.jetstream.as_ref().or(config.idle_jetstream.as_ref());
         let tags = jetstream.map(|it| it.tags.clone()).unwrap_or_default();
         let accounts = config.accounts.iter().map(|(name, it)| {
@@ -155,6 +156,7 @@ impl Monitoring {
         for beat in 1.. {
             tokio::time::sleep(pause).await;
             pause = HEARTBEAT.min(2 * pause);
+            self.inspector.note_load();
             if self.shared.route(|router| router.wants_heartbeat()) {
                 let statsz = self.inspector.statsz().await;
                 self.shared.route(|router| router.report_heartbeat(&statsz));

@@ -127,7 +127,7 @@ fn fixed_part(mut node: ServerConfig) -> ServerConfig {
     if let Some(it) = &mut node.jetstream {
         (it.accounts, it.tags, it.max_memory_store, it.max_file_store) = Default::default();
         (it.max_ack_pending, it.max_request_batch, it.max_ha_assets) = Default::default();
-        (it.default_max_consumers, it.duplicate_window) = Default::default();
+        (it.default_max_consumers, it.duplicate_window, it.js_ack_fc_v2) = Default::default();
     }
     node
 }
@@ -170,6 +170,11 @@ pub(crate) fn node_events(
         new.jetstream.iter().map(|it| ClientEvent::Quotas(it.quotas(&new.accounts).into())),
     );
     events.extend(new.jetstream.iter().map(|it| server_limits(it, node)));
+    let has_long_acks =
+        |config: &Config| config.jetstream.as_ref().is_some_and(|it| it.js_ack_fc_v2);
+    if has_long_acks(old) != has_long_acks(new) {
+        events.push(ClientEvent::LongAckSubjects(has_long_acks(new)));
+    }
     let is_renamed = old.cluster_name() != new.cluster_name();
     events.extend(is_renamed.then(|| ClientEvent::ClusterName(new.cluster_name().into())));
     let differs = old.jetstream != new.jetstream || old.accounts.len() != new.accounts.len();

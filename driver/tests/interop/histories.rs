@@ -30,3 +30,19 @@ fn a_bucket_is_linearizable_under_kills_pauses_and_partitions() {
 fn clients_of_running_servers_notice_no_planned_change() {
     check("stepdown,restart,lameduck,restart");
 }
+
+/// The benchmark's workload fails if a watcher of nats.go misses an update, or a heartbeat.
+#[test]
+fn the_watches_of_nats_go_survive_their_server() {
+    if bed::server_program().is_none() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = Command::new(bed::build("bench", "go.mod", ".", "bench"));
+    command.arg("-jetwake").arg(jetwake(&[]).get_program()).arg("-dir").arg(dir.path());
+    command.args(["-serve", "-systems", "^jetwake$", "-runs", "1", "-run", "^watches$"]);
+    command.args(["-timeout", "2m"]);
+    let table = command.run().succeeds();
+    let row = table.lines().find(|row| row.contains("missed heartbeats")).expect(&table);
+    assert_eq!(row.split('|').nth(2).map(str::trim), Some("0"), "{table}");
+}

@@ -3,6 +3,7 @@
 mod formation;
 mod stateful_set;
 mod threads;
+mod watches;
 
 use std::time::Duration;
 
@@ -62,9 +63,10 @@ async fn a_client_of_one_server_survives_its_kill_and_a_lame_duck() {
         eventually("all routes", urls).await;
         let lists_others = async || {
             let meta = servers.get(index, "/jsz").await.1["meta_cluster"].take();
-            meta["leader"].is_string() && meta["replicas"].as_array().map(Vec::len) == Some(2)
+            let expected = (meta["leader"] == format!("n{index}")).then_some(2);
+            meta["leader"].is_string() && meta["replicas"].as_array().map(Vec::len) == expected
         };
-        eventually("the other members in /jsz", lists_others).await;
+        eventually("the other members in the leader's /jsz only", lists_others).await;
     }
     let (client, other) = (servers.client(0).await, servers.client(1).await);
     let (mut requests, responder) =
@@ -115,6 +117,31 @@ async fn a_client_of_one_server_survives_its_kill_and_a_lame_duck() {
     for probe in ["js-enabled-only", "js-server-only"] {
         assert_eq!(servers.get(0, &format!("/healthz?{probe}=true")).await.0, 200);
     }
+}
+
+#[tokio::test]
+async fn a_restarted_server_is_ready_once_it_has_its_replicas_in_memory() {
+    const COUNT: usize = 1_000;
+    let mut servers = Servers::new();
+    start_all(&mut servers, "").await;
+    let context = jetstream::new(servers.client(0).await);
+    let config = json!({"name": "M", "storage": "memory", "num_replicas": 3});
+    let create = async || {
+        let response: Value = context.request("STREAM.CREATE.M", &config).await.unwrap_or_default();
+        ensure(response["config"].is_object(), response)
+    };
+    eventually("the stream", create).await;
+    for _ in 0..COUNT {
+        context.publish("M", vec![0; 32 << 10].into()).await.unwrap().await.unwrap();
+    }
+    servers.kill(2);
+    start(&mut servers, 2).await;
+    let began = std::time::Instant::now();
+    // A pause between the probes could hide an early success.
+    while servers.get(2, "/healthz?js-server-only=true").await.0 != 200 {
+        assert!(began.elapsed() < PATIENCE);
+    }
+    assert_eq!(servers.get(2, "/jsz").await.1["messages"], COUNT);
 }
 
 #[tokio::test]

@@ -240,3 +240,57 @@ async fn a_reload_fails_if_there_is_no_file_to_read() {
     let reload = format!("SERVER.{}.RELOAD", client.server_info().server_id);
     assert_contains(&ask(&client, &reload, json!({})).await["error"], "--config");
 }
+
+#[tokio::test]
+async fn dashboards_show_only_what_exists_and_what_a_server_knows() {
+    let servers = cluster(3).await;
+    let (operator, app) = (login(&servers, 0, "operator").await, login(&servers, 0, "app").await);
+    let absent = operator.request("$SYS.REQ.SERVER.ABSENT.HEALTHZ", "".into()).await;
+    assert_eq!(absent.unwrap_err().kind(), async_nats::RequestErrorKind::NoResponders);
+
+    create_orders(&app, 3).await;
+    let info = app.request("$JS.API.STREAM.INFO.ORDERS", "".into()).await.unwrap();
+    let expected = json!({ "/cluster/system_account": true, "/cluster/traffic_account": "SYS" });
+    assert_has(&serde_json::from_slice(&info.payload).unwrap(), expected);
+    for index in 0..3 {
+        let all_are_current = async || {
+            let page = servers.get(index, "/jsz?streams=true").await.1;
+            let text = page.to_string();
+            ensure(text.contains("ORDERS") && !text.contains(r#""current":false"#), &text)
+                .map(|()| page)
+                .map_err(String::clone)
+        };
+        let page = eventually("no peer that is not current", all_are_current).await;
+        let expected =
+            json!({ "/accounts": 1, "/account_details/0/name": "APP", "/account_details/1": null });
+        assert_has(&page, expected);
+    }
+    assert_contains(servers.log(0), concat!("Starting jetwake ", env!("CARGO_PKG_VERSION")));
+}
+
+#[tokio::test]
+async fn a_reload_changes_the_form_of_the_ack_subjects() {
+    let mut servers = Servers::new();
+    servers.start(0, "", &[]).await;
+    let client = servers.client(0).await;
+    let orders = create_orders(&client, 1).await;
+    let config = async_nats::jetstream::consumer::pull::Config {
+        durable_name: Some("C".into()),
+        ..Default::default()
+    };
+    let consumer = orders.create_consumer(config).await.unwrap();
+    let mut earlier = None;
+    for (is_set, tokens) in [(true, 11), (false, 9)] {
+        servers.configure(0, &format!("feature_flags {{ js_ack_fc_v2: {is_set} }}"));
+        servers.process(0).signal(rustix::process::Signal::HUP);
+        let has_form = async || {
+            client.request("orders.new", "".into()).await.unwrap();
+            let mut batch = consumer.batch().max_messages(1).messages().await.unwrap();
+            let reply = batch.next().await.unwrap().unwrap().reply.clone().unwrap();
+            ensure(reply.split('.').count() == tokens, reply.clone()).map(|()| reply)
+        };
+        if let Some(ack) = earlier.replace(eventually("the new form", has_form).await) {
+            client.request(ack, "+ACK".into()).await.unwrap();
+        }
+    }
+}

@@ -22,7 +22,8 @@ pub(super) fn serve_account_info(
     for (_, stream) in assigned.into_iter().flatten() {
         let config = &stream.assignment.config;
         let reserved = &mut reserved[usize::from(config.storage != StorageType::Memory)];
-        *reserved = reserved.saturating_add(config.max_bytes.max(0));
+        let of_all_replicas = config.max_bytes.max(0).saturating_mul(config.num_replicas.max(1));
+        *reserved = reserved.saturating_add(of_all_replicas);
         streams += 1;
         consumers += stream.consumers().len();
     }

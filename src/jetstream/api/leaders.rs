@@ -110,12 +110,22 @@ pub(crate) fn inquire(groups: &Groups, link: &Link, inquiry: ChangeInquiry) -> F
         && (link.interest.hears(to) || link.captured(groups, key, to) != Captured::No);
     let Some(subject) = inquiry.shrinks else {
         let leader = inquiry.consumer.and_then(|name| leader_of_consumer(groups, key, &name));
-        return Findings { is_bound, leader, ask: None };
+        // Only a healthy replica names a leader.
+        let replica = groups.assigned_stream(key).filter(|_| leader.is_some());
+        let stream = replica.and_then(|id| groups.group_at(id)?.stream());
+        let end = stream.filter(|_| inquiry.needs_end.is_some()).map(|own| own.index().last());
+        return Findings {
+            is_bound,
+            leader,
+            end,
+            ask: inquiry.needs_end.filter(|_| end.is_none()),
+        };
     };
     let replica = groups.out.subscriber(&subject).and_then(|id| groups.group_at(id));
     let leader =
         replica.filter(|group| group.has(groups.me)).map(|group| group.member.raft.leader());
-    Findings { is_bound, leader: leader.flatten(), ask: leader.is_none().then_some(subject) }
+    let ask = leader.is_none().then_some(subject);
+    Findings { is_bound, leader: leader.flatten(), end: None, ask }
 }
 
 /// The leader of a consumer, or of the stream of a new one that will deliver to NATS clients, if this

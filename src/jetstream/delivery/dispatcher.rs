@@ -10,7 +10,7 @@
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -22,7 +22,7 @@ use super::held::Held;
 use super::inboxes::Inboxes;
 use super::keys::{Admission, Keys, MAX_STEPS};
 use super::letters::Letters;
-use super::outgoing::{Outgoing, with_field};
+use super::outgoing::{Outgoing, delivered_header};
 use super::pacing::Pacing;
 use super::pulls::{Backlog, Pulls, REPLICA_WAIT};
 use super::push::Push;
@@ -48,8 +48,6 @@ use crate::time::{Duration, Time};
 use crate::wake::Wake;
 use crate::wire::{AckPolicy, AckSubject, ConsumerOp, ReplayPolicy, SequencePair};
 
-/// The `inactive_threshold` of an ephemeral consumer that has none.
-const DEFAULT_INACTIVE_THRESHOLD: Duration = Duration::from_secs(5);
 /// Added to a pull consumer's threshold, which clients often set to the interval of their requests.
 const INACTIVE_MARGIN: Duration = Duration::from_millis(100);
 /// The interval at which a deletion is requested again.
@@ -112,6 +110,8 @@ pub(super) struct Dispatcher {
     pub(super) reader: Option<Reader>,
     /// A new consumer's reader, while it searches for its starting position.
     pub(super) starting: Option<Box<Reader>>,
+    /// See [`owed_after`](crate::cluster::watches::owed_after).
+    pub(super) owed_after: Option<Sequence>,
     pub(super) pulls: Pulls,
     pub(super) push: Option<Push>,
     pub(super) acks: Acks,
@@ -141,6 +141,8 @@ pub(super) struct Dispatcher {
     pub(super) last_ack: Option<Time>,
     /// The start of the reply subjects of deliveries.
     pub(super) ack_prefix: Bytes,
+    /// Whether the setting for their form has changed since.
+    pub(super) has_outdated_subjects: bool,
     /// Whether a mirror or source has taken the consumer over, so that it restarts at its ack floor.
     pub(super) has_new_link: bool,
     /// Whether the deliver subject has changed, so that the pending messages are due again.
@@ -167,6 +169,7 @@ impl Dispatcher {
         let names = format!("{}.{name}", key.name);
         Self {
             ack_prefix: Bytes::new(),
+            has_outdated_subjects: false,
             term,
             key,
             name,
@@ -178,6 +181,7 @@ impl Dispatcher {
             deadline: None,
             reader: None,
             starting: None,
+            owed_after: None,
             pulls: Pulls::default(),
             push: None,
             acks: Acks::default(),
@@ -377,7 +381,7 @@ impl Dispatcher {
             }
             let starting = match self.starting.take() {
                 Some(reader) => reader,
-                None => Box::new(Reader::start(turn.consumer.config(), index)?),
+                None => Box::new(Reader::start(turn.consumer.config(), index, self.owed_after)?),
             };
             let stream = self.starting.insert(starting).first(turn, index)?;
             // In nats-server, only a single replica starts with an ack floor.
@@ -671,11 +675,10 @@ impl Dispatcher {
             pending: undelivered.saturating_sub(u64::from(is_first)),
         };
         let reply = ack_subject(turn, &self.ack_prefix, &ack);
-        let bare = turn.consumer.config().headers_only.then(|| {
-            with_field(&message.header, "Nats-Msg-Size", &message.payload.len().to_string())
-        });
-        let content =
-            bare.as_ref().map_or(message.header.len() + message.payload.len(), Bytes::len);
+        let is_bare = turn.consumer.config().headers_only;
+        let changed = delivered_header(message, is_bare);
+        let content = changed.as_ref().map_or(message.header.len(), Bytes::len)
+            + if is_bare { 0 } else { message.payload.len() };
         let size = message.subject.len() + reply.len() + content;
         let mut pull = 0;
         if self.push.is_none() {
@@ -710,10 +713,8 @@ impl Dispatcher {
             0
         };
         let step = if turn.is_volatile() { 0 } else { step };
-        let (header, payload) = match bare {
-            Some(header) => (header, Bytes::new()),
-            None => (message.header, message.payload),
-        };
+        let header = changed.unwrap_or(message.header);
+        let payload = if is_bare { Bytes::new() } else { message.payload };
         let message = ClientMessage { subject: message.subject, reply, header, payload };
         match &mut self.push {
             Some(push) => push.serve(turn, &mut self.outgoing, step, message),
@@ -726,8 +727,7 @@ impl Dispatcher {
     /// next check.
     fn check_activity(&mut self, turn: &mut Turn<'_>) -> Option<Time> {
         let (now, config) = (turn.context.now, turn.consumer.config());
-        let default = config.durable_name.is_empty().then_some(DEFAULT_INACTIVE_THRESHOLD);
-        let threshold = positive(config.inactive_threshold).or(default)?;
+        let threshold = positive(config.effective_inactive_threshold())?;
         let threshold = match &self.push {
             _ if !turn.is_connected() || !self.serving => return None,
             _ if turn.context.out.clients.is_importing => return None,
@@ -820,7 +820,7 @@ impl Dispatcher {
 
     /// Restarts delivery at a sequence, as the proposed reset does.
     pub(super) fn restart(&mut self, turn: &mut Turn<'_>, index: &StreamIndex, from: Sequence) {
-        self.reader = Some(Reader::start_at(turn.consumer.config(), index, from));
+        self.reader = Some(Reader::start_at(turn.consumer.config(), from, index.last()));
         (self.delivered, self.acks) = (turn.consumer.projected().delivered, Acks::default());
         (self.last_delivery, self.last_ack, self.skipped) = (None, None, Sequence::ZERO);
         self.push.iter_mut().for_each(Push::restart_flow);

@@ -51,6 +51,7 @@ use super::backup::Transfers;
 use super::link::{Link, is_foreign};
 use crate::cluster::assignments::Assignments;
 use crate::cluster::configs::filters;
+use crate::cluster::watches::owed_after;
 use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
@@ -228,6 +229,14 @@ impl Delivery {
         self.restart_inactivity(groups);
     }
 
+    /// Has every consumer choose the form of its ack subjects again.
+    pub(super) fn renew_subjects(&mut self) {
+        for (id, dispatcher) in &mut self.dispatchers {
+            dispatcher.has_outdated_subjects = true;
+            self.due.insert(*id);
+        }
+    }
+
     /// Gives every consumer its whole `inactive_threshold` from now on.
     pub(super) fn restart_inactivity(&mut self, groups: &Groups) {
         for (id, dispatcher) in &mut self.dispatchers {
@@ -400,6 +409,7 @@ impl Delivery {
         let (Some(term), Some(consumer)) = (term, groups.consumer(id)) else { return };
         let is_current = |dispatcher: &Dispatcher| {
             dispatcher.revision == consumer.revision()
+                && !dispatcher.has_outdated_subjects
                 && dispatcher.stream.is_some_and(|stream| groups.group_at(stream).is_some())
         };
         if self.dispatchers.get(&id).is_some_and(|dispatcher| is_current(dispatcher)) {
@@ -410,6 +420,7 @@ impl Delivery {
         let config = consumer.config().clone();
         let new =
             || Box::new(Dispatcher::new(groups.now, term, key.clone(), name.into(), consumer));
+        let is_new = !self.dispatchers.contains_key(&id);
         let mut dispatcher = self.dispatchers.remove(&id).unwrap_or_else(new);
         self.unregister(id, &dispatcher);
         let mut filters: Vec<Bytes> =
@@ -437,6 +448,10 @@ impl Delivery {
         }
         let subscriptions = dispatcher.subscribe(&config, domain, long);
         groups.out.set_client_subscriptions(Route::Consumer(id), subscriptions);
+        if is_new {
+            dispatcher.owed_after = assignment_of(groups, &dispatcher).and_then(owed_after);
+            dispatcher.end_earlier_pulls(&mut groups.out);
+        }
         (dispatcher.stream, dispatcher.revision, dispatcher.filters) = (stream, revision, filters);
         dispatcher.active = groups.now;
         dispatcher.acks.review(groups.now);

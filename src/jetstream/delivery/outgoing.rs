@@ -1,15 +1,22 @@
 //! A consumer's messages to clients. They leave in order, each once the step that it depends on is
 //! committed.
 
+use alloc::borrow::Cow;
 use alloc::collections::VecDeque;
 use alloc::format;
 
 use bytes::Bytes;
 
 use super::turn::{Task, Turn};
+use crate::command::Message;
 use crate::event::ClientMessage;
+use crate::internal::stored_header::for_client;
 use crate::outbox::Outbox;
 use crate::wire::SequencePair;
+
+/// The fields that a delivery may gain.
+pub(super) const PIN_ID: &str = "Nats-Pin-Id";
+const MESSAGE_SIZE: &str = "Nats-Msg-Size";
 
 /// Deliveries stop while this many messages wait.
 const MAX_DELIVERIES: usize = 16_384;
@@ -144,4 +151,22 @@ pub(super) fn heartbeat(last: SequencePair) -> alloc::string::String {
 pub(super) fn with_field(header: &[u8], name: &str, value: &str) -> Bytes {
     let start = header.strip_suffix(b"\r\n").unwrap_or(b"NATS/1.0\r\n");
     [start, name.as_bytes(), b": ", value.as_bytes(), b"\r\n\r\n"].concat().into()
+}
+
+/// The header with which a message is delivered, unless it is the stored one. With `is_bare`, the message
+/// leaves without its payload.
+#[inline]
+pub(super) fn delivered_header(message: &Message, is_bare: bool) -> Option<Bytes> {
+    if is_bare {
+        let header = for_client(&message.header, false, &[PIN_ID, MESSAGE_SIZE]);
+        return Some(with_field(&header, MESSAGE_SIZE, &format!("{}", message.payload.len())));
+    }
+    if message.header.is_empty() {
+        return None;
+    }
+    // A client adopts a pin from any message.
+    match for_client(&message.header, !message.payload.is_empty(), &[PIN_ID]) {
+        Cow::Borrowed(_) => None,
+        Cow::Owned(header) => Some(header.into()),
+    }
 }

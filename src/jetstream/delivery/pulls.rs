@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde_json::json;
 
-use super::outgoing::{Outgoing, heartbeat, with_field};
+use super::outgoing::{Outgoing, PIN_ID, heartbeat, with_field};
 use super::turn::{Advisory, Turn, positive};
 use crate::cluster::configs::MAX_WAITING;
 use crate::event::ClientMessage;
@@ -376,7 +376,7 @@ impl Pulls {
         let takes_turns = self.len() > 1 && self.pin.is_none();
         let Some(pull) = self.waiting.get_mut(at) else { return };
         if let Some(pin) = &self.pin {
-            message.header = with_field(&message.header, "Nats-Pin-Id", &pin.id);
+            message.header = with_field(&message.header, PIN_ID, &pin.id);
         }
         outgoing.deliver(step, (pull.inbox.clone(), Bytes::new()), message);
         pull.served = true;

@@ -19,6 +19,9 @@ use crate::wire::{AckPolicy, ConsumerConfig, SequencePair};
 /// The flow control window starts at this many bytes, and doubles with each response.
 const FIRST_WINDOW: u64 = 2 << 20;
 const MAX_WINDOW: u64 = 32 << 20;
+/// The time after the last delivery at which a response that acknowledges is requested, unless a heartbeat
+/// comes first.
+const END_OF_BURST: Duration = Duration::from_secs(1);
 
 /// The state of delivery to a deliver subject.
 #[derive(Debug)]
@@ -34,6 +37,8 @@ pub(super) struct Push {
     /// When the subscriber was last sent anything, or appeared.
     last_sent: Time,
     flow: Option<Flow>,
+    /// See [`END_OF_BURST`].
+    burst_ends: Option<Time>,
 }
 
 #[derive(Debug)]
@@ -68,13 +73,18 @@ impl Push {
             heartbeat: positive(config.idle_heartbeat),
             last_sent: Time::ZERO,
             flow: config.flow_control.then(flow),
+            burst_ends: None,
         })
     }
 
     /// Whether both deliver to the same subscribers in the same way.
     pub(super) fn is_like(&self, other: &Self) -> bool {
-        (&self.subject, &self.queue, self.heartbeat, self.flow.is_some())
-            == (&other.subject, &other.queue, other.heartbeat, other.flow.is_some())
+        (&self.subject, &self.queue, self.heartbeat, self.flow_prefix())
+            == (&other.subject, &other.queue, other.heartbeat, other.flow_prefix())
+    }
+
+    fn flow_prefix(&self) -> Option<&str> {
+        self.flow.as_ref().map(|flow| flow.prefix.as_str())
     }
 
     /// Whether a message may be sent.
@@ -83,6 +93,10 @@ impl Push {
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
+        self.next_heartbeat().into_iter().chain(self.burst_ends).min()
+    }
+
+    fn next_heartbeat(&self) -> Option<Time> {
         self.heartbeat.filter(|_| self.has_client).map(|interval| self.last_sent + interval)
     }
 
@@ -123,6 +137,8 @@ impl Push {
         }
         if let Some(flow) = self.flow.as_mut().filter(|_| self.has_client) {
             flow.unconfirmed += size;
+            let is_late = flow.acknowledges && self.heartbeat > Some(END_OF_BURST);
+            self.burst_ends = is_late.then(|| self.last_sent + END_OF_BURST);
         }
         self.request_flow(turn, outgoing, false);
     }
@@ -163,7 +179,10 @@ impl Push {
         last: SequencePair,
     ) {
         let now = turn.context.now;
-        if self.deadline().is_none_or(|due| due > now) {
+        if self.burst_ends.take_if(|due| *due <= now).is_some() && self.has_client {
+            self.request_flow(turn, outgoing, true);
+        }
+        if self.next_heartbeat().is_none_or(|due| due > now) {
             return;
         }
         self.last_sent = now;

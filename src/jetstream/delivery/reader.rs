@@ -78,28 +78,39 @@ impl Reader {
         Self::new(Cursor::new(Filters::new(filters(config)), from))
     }
 
-    /// Creates a reader that starts where the deliver policy says.
-    pub(super) fn start(config: &ConsumerConfig, index: &StreamIndex) -> Result<Self, Exhausted> {
+    /// Creates a reader that starts where the deliver policy says. With `owed_after`, it starts as if
+    /// the stream ended there.
+    pub(super) fn start(
+        config: &ConsumerConfig,
+        index: &StreamIndex,
+        owed_after: Option<Sequence>,
+    ) -> Result<Self, Exhausted> {
+        let first_new = owed_after.map_or(index.last(), |end| end.min(index.last())).next();
         let first = match config.deliver_policy {
             DeliverPolicy::All | DeliverPolicy::LastPerSubject => Sequence::ZERO,
             DeliverPolicy::Last => {
-                index.last_matching(&Filters::new(filters(config))).unwrap_or_default()
+                let last = index.last_matching(&Filters::new(filters(config)));
+                last.unwrap_or_default().min(first_new)
             }
-            DeliverPolicy::New => index.last().next(),
+            DeliverPolicy::New => first_new,
             DeliverPolicy::ByStartSequence => Sequence::new(config.opt_start_seq),
             DeliverPolicy::ByStartTime => first_at_start_time(config, index)?,
         };
         // A snapshot cannot hold a higher sequence.
         let first =
             first.max(index.first()).clamp(Sequence::new(1), Sequence::new(i64::MAX as u64));
-        Ok(Self::start_at(config, index, first))
+        Ok(Self::start_at(config, first, first_new.previous()))
     }
 
-    /// Creates a reader that starts at `first`.
-    pub(super) fn start_at(config: &ConsumerConfig, index: &StreamIndex, first: Sequence) -> Self {
+    /// Creates a reader that starts at `first`. The policy `last_per_subject` applies through `newest_through`.
+    pub(super) fn start_at(
+        config: &ConsumerConfig,
+        first: Sequence,
+        newest_through: Sequence,
+    ) -> Self {
         let mut cursor = Cursor::new(Filters::new(filters(config)), first);
         if config.deliver_policy == DeliverPolicy::LastPerSubject {
-            cursor = cursor.last_per_subject(index.last());
+            cursor = cursor.last_per_subject(newest_through);
         }
         Self::new(cursor)
     }

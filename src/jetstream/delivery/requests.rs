@@ -77,12 +77,22 @@ impl Dispatcher {
             format!("$JS.ACK.{}", self.long_names(domain))
         };
         self.ack_prefix = prefix.into();
+        self.has_outdated_subjects = false;
         subjects.retain(|it| config.ack_policy != AckPolicy::None || !it.starts_with("$JS.ACK."));
         if config.flow_control {
             let names = if always_long { &self.long_names(domain) } else { names };
             subjects.push(format!("$JS.FC.{names}.*"));
         }
         subjects.into_iter().map(|subject| (subject.into(), Bytes::new())).collect()
+    }
+
+    /// Has the clients of a watch that begins again repeat their pulls. No other replica has recorded their
+    /// [inboxes](super::inboxes), but their own servers know them.
+    pub(super) fn end_earlier_pulls(&self, out: &mut Outbox) {
+        let is_needed = self.owed_after.is_some() && self.push.is_none();
+        if is_needed && out.can_hold && out.clients.is_connected() {
+            out.push_for_clients(ClientCommand::EndPulls(format!("{NEXT}{}", self.names).into()));
+        }
     }
 
     /// Handles a message to one of the subscriptions.

@@ -8,7 +8,18 @@ use bytes::Bytes;
 
 use crate::command::Message;
 use crate::ids::Sequence;
+use crate::internal::stored_header::for_client;
 use crate::wire::GoTime;
+
+/// The fields that a direct get adds to a message. The last two are its [`position`] in a batch.
+const ADDED: [&str; 6] = [
+    "Nats-Stream",
+    "Nats-Subject",
+    "Nats-Sequence",
+    "Nats-Time-Stamp",
+    "Nats-Num-Pending",
+    "Nats-Last-Sequence",
+];
 
 /// The header of a status message. `status` may continue with fields.
 pub(super) fn status(status: &str) -> Bytes {
@@ -22,8 +33,10 @@ pub(super) fn position(pending: u64, last: Sequence) -> String {
 
 /// The stored header, followed by the message's metadata and `position`.
 pub(super) fn direct_header(stream: &str, message: &Message, position: &str) -> Bytes {
-    let stored = message.header.len().checked_sub(2).filter(|length| *length > 0);
-    let start = stored.map_or(&b"NATS/1.0\r\n"[..], |length| &message.header[..length]);
+    let added = if position.is_empty() { &ADDED[..4] } else { &ADDED[..] };
+    let header = for_client(&message.header, !message.payload.is_empty(), added);
+    let stored = header.len().checked_sub(2).filter(|length| *length > 0);
+    let start = stored.map_or(&b"NATS/1.0\r\n"[..], |length| &header[..length]);
     let (sequence, time) = (message.sequence, GoTime::from_time(message.time));
     let end = format!("\r\nNats-Sequence: {sequence}\r\nNats-Time-Stamp: {time}{position}\r\n\r\n");
     let (stream, subject) = (stream.as_bytes(), &message.subject[..]);

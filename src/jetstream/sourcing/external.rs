@@ -36,6 +36,9 @@ use crate::wire::{
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// The time without a response, delivery or heartbeat after which the link starts again.
 pub(super) const SILENCE: Duration = Duration::from_secs(5);
+/// The same in heartbeats, for a named consumer that sends them less often.
+const SILENT_HEARTBEATS: u32 = 3;
+const MAX_HEARTBEAT: Duration = Duration::from_mins(1);
 /// The minimum time between two requests for a consumer. In this cluster, an unanswered one is then repeated.
 const RETRY: Duration = Duration::from_secs(1);
 /// The time after which the origin deletes a consumer without a subscriber.
@@ -70,6 +73,8 @@ pub(super) struct External {
     next_request: Time,
     /// The time at which the origin counts as silent.
     silent_at: Time,
+    /// The interval of the consumer's heartbeats, as its last response has it.
+    heartbeat: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -128,6 +133,7 @@ struct Created {
 struct Policy {
     ack_policy: AckPolicy,
     sourcing: bool,
+    idle_heartbeat: u64,
 }
 
 /// Splits the reply subject of a delivery over a leaf connection into the ack subject and the stored
@@ -386,7 +392,6 @@ impl External {
             // The response shares its subject with the deliveries from before the reset.
             return;
         }
-        self.silent_at = now + SILENCE;
         let goes_on = match &mut self.state {
             State::Idle => false,
             State::Receiving { delivered, .. } if !restarts => {
@@ -400,6 +405,7 @@ impl External {
                 self.created(link, now, limits, &message)
             }
         };
+        self.silent_at = now + SILENCE.max(self.heartbeat * SILENT_HEARTBEATS);
         if !goes_on {
             self.state = State::Idle;
         }
@@ -418,6 +424,7 @@ impl External {
             Ok(Created { error: Some(error), .. }) => self.refused(link, now, error),
             Ok(Created { delivered: Some(delivered), num_pending, config, ts, .. }) => {
                 self.acknowledges = config.ack_policy == AckPolicy::FlowControl;
+                self.heartbeat = Duration::from_nanos(config.idle_heartbeat).min(MAX_HEARTBEAT);
                 self.is_legacy |= !config.sourcing && !self.acknowledges;
                 if link.consumer.is_some() && !self.acknowledges {
                     link.fail_with(match link.is_mirror {

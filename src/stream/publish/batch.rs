@@ -87,7 +87,7 @@ impl Published {
         self.subject.len() as u64 + self.header.len() as u64 + self.payload.len() as u64
     }
 
-    /// A trace-only message never joins a batch, although nats-server would store it there.
+    /// A trace-only message never joins a batch.
     pub(super) fn joins_batch(&self) -> bool {
         self.origin.is_client()
             && header::field(&self.header, header::BATCH_ID).is_some()
@@ -329,7 +329,7 @@ impl Publisher<'_> {
         context: &Context<'_>,
         request: RequestId,
         messages: Vec<Published>,
-    ) -> Result<Proposal, ApiError> {
+    ) -> Result<Proposal, Refusal> {
         let time = context.wall_time().as_timestamp();
         let (mut staged, mut evictions) = (Staged::default(), BatchEvictions::default());
         let mut parts = Vec::with_capacity(messages.len());
@@ -340,14 +340,14 @@ impl Publisher<'_> {
             if header::field(&message.header, header::EXPECTED_LAST_MESSAGE_ID).is_some() {
                 let header = &header::EXPECTED_LAST_MESSAGE_ID;
                 let error = ApiError::ATOMIC_PUBLISH_UNSUPPORTED_HEADER_BATCH;
-                return Err(error.with(&[("header", header)]));
+                return Err(error.with(&[("header", header)]).into());
             }
             let mut checked = match self.checks().check_header(context, &staged, &message) {
                 Ok(checked) => checked,
-                Err(Refusal::Error(error)) => return Err(error),
                 Err(Refusal::Duplicate(_)) => {
-                    return Err(ApiError::ATOMIC_PUBLISH_CONTAINS_DUPLICATE_MESSAGE);
+                    return Err(ApiError::ATOMIC_PUBLISH_CONTAINS_DUPLICATE_MESSAGE.into());
                 }
+                Err(refusal) => return Err(refusal),
             };
             if !context.pace.has_ample_room {
                 let rollup = header::field(&checked.header, header::ROLLUP).is_some();
@@ -373,7 +373,7 @@ impl Publisher<'_> {
         }
         self.checks().check_batch_space(context, &parts)?;
         let proposal = Proposal::batch(request, parts, time);
-        proposal.ok_or(ApiError::ATOMIC_PUBLISH_INCOMPLETE_BATCH)
+        proposal.ok_or(ApiError::ATOMIC_PUBLISH_INCOMPLETE_BATCH.into())
     }
 
     /// The id of the next abandoned batch, and the reason.

@@ -14,6 +14,7 @@ use super::counter::Sum;
 use super::header::{self, Fields};
 use super::header_edit;
 use super::inflight::{Flight, Leadership};
+use super::races::Expectation;
 use super::storage::Replaced;
 use crate::canary::inject_bug;
 use crate::context::Context;
@@ -41,6 +42,8 @@ pub(in crate::stream) enum Refusal {
     Error(ApiError),
     /// The message is already stored at this sequence.
     Duplicate(Sequence),
+    /// The last sequence of the subject that it depends on is about to change.
+    Race(Expectation),
 }
 
 impl Refusal {
@@ -56,7 +59,11 @@ impl Refusal {
             ApiError::STREAM_WRONG_LAST_SEQUENCE_CONSTANT,
             ApiError::STREAM_WRONG_LAST_MSG_ID,
         ];
-        matches!(self, Self::Error(error) if conflicts.iter().any(|conflict| error.is(conflict)))
+        match self {
+            Self::Error(error) => conflicts.iter().any(|conflict| error.is(conflict)),
+            Self::Duplicate(_) => false,
+            Self::Race(_) => true,
+        }
     }
 }
 
@@ -305,39 +312,41 @@ impl Checks<'_> {
         staged: &Staged,
         subject: &[u8],
         fields: &Fields<'_>,
-    ) -> Result<Option<(u64, u64)>> {
+    ) -> Result<Option<(u64, u64)>, Refusal> {
         if let Some(digits) = fields.expected_last_sequence {
             let last = self.leadership.sequence.get() + staged.messages;
             let last = last.saturating_sub(self.leadership.failing(self.contents));
             if header::number(digits) != last {
-                return Err(ApiError::STREAM_WRONG_LAST_SEQUENCE.with(&[("seq", &last)]));
+                return Err(ApiError::STREAM_WRONG_LAST_SEQUENCE.with(&[("seq", &last)]).into());
             }
             if staged.messages > 0 {
                 // Only the first message of a batch may expect a last sequence.
-                return Err(ApiError::STREAM_WRONG_LAST_SEQUENCE_CONSTANT);
+                return Err(ApiError::STREAM_WRONG_LAST_SEQUENCE_CONSTANT.into());
             }
         }
         let Some(wanted) = fields.expected_last_subject_sequence.map(header::number) else {
             return match fields.expected_last_subject {
-                Some(_) => Err(ApiError::STREAM_EXPECTED_LAST_SEQ_PER_SUBJECT_INVALID),
+                Some(_) => Err(ApiError::STREAM_EXPECTED_LAST_SEQ_PER_SUBJECT_INVALID.into()),
                 None => Ok(None),
             };
         };
         let subject = fields.expected_last_subject.unwrap_or(subject);
         let hash = self.leadership.hash(subject);
-        if staged.subjects.contains_key(&hash)
-            || self.leadership.is_in_flight(hash)
-            || self.may_lose_last(context, subject)
-        {
+        let is_staged = staged.subjects.contains_key(&hash);
+        if !is_staged && self.leadership.is_in_flight(hash) {
+            let subject = Bytes::copy_from_slice(subject);
+            return Err(Refusal::Race(Expectation { subject, sequence: wanted }));
+        }
+        if is_staged || self.may_lose_last(context, subject) {
             // Its last sequence is about to change.
-            return Err(ApiError::STREAM_WRONG_LAST_SEQUENCE_CONSTANT);
+            return Err(ApiError::STREAM_WRONG_LAST_SEQUENCE_CONSTANT.into());
         }
         let found = match staged.expected.get(&hash) {
             Some(found) => *found,
             None => self.contents.index.last_of(subject).map_or(0, Sequence::get),
         };
         if found != wanted {
-            return Err(ApiError::STREAM_WRONG_LAST_SEQUENCE.with(&[("seq", &found)]));
+            return Err(ApiError::STREAM_WRONG_LAST_SEQUENCE.with(&[("seq", &found)]).into());
         }
         Ok(Some((hash, found)))
     }

@@ -210,6 +210,9 @@ impl Publisher<'_> {
                 return Err(NotCopied::Busy);
             }
             Err(Refusal::Error(error)) => return Err(error.into()),
+            Err(Refusal::Race(_)) => {
+                return Err(ApiError::STREAM_WRONG_LAST_SEQUENCE_CONSTANT.into());
+            }
             Err(Refusal::Duplicate(_)) => return Ok(()),
         };
         submit(context, raft, proposal.encoded_len(0), &|buffer| proposal.encode(0, buffer))?;

@@ -16,6 +16,7 @@ use super::counter::Counters;
 use super::deferred::Deferred;
 use super::evictions::Evicted;
 use super::previews::Previews;
+use super::races::Races;
 use super::replies::Replies;
 use super::storage::Held;
 use super::{Proposal, refused};
@@ -110,6 +111,8 @@ pub(crate) struct Leadership {
     pub(super) deferred: Deferred,
     /// Publishes that wait near a storage limit.
     pub(super) held: Held,
+    /// Refusals that wait for a write in flight.
+    pub(super) races: Races,
     /// Dead letters in flight.
     pub(super) letters: super::letters::Proposed,
     /// Schedules that are firing.
@@ -218,7 +221,8 @@ impl Leadership {
             out.answer(request, answer);
         }
         let waiting = self.counters.into_waiting().chain(self.deferred.into_waiting());
-        for request in waiting.map(|it| it.request()).chain(self.held.into_requests()) {
+        let held = self.held.into_requests().chain(self.races.into_requests());
+        for request in waiting.map(|it| it.request()).chain(held) {
             out.answer(request, refusal.clone());
         }
     }

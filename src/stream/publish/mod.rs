@@ -20,6 +20,7 @@ mod memory;
 mod pending_removals;
 mod plain;
 pub(super) mod previews;
+mod races;
 mod removals;
 pub(super) mod replies;
 mod storage;
@@ -229,9 +230,7 @@ impl<'a> Publisher<'a> {
             (may_return && self.config.discard == DiscardPolicy::New).then(|| waiting.clone());
         let decided = match waiting {
             Waiting::Message(request, message) => self.decide(context, Some(request), message),
-            Waiting::Batch(request, messages) => {
-                self.commit(context, request, messages).map_err(Refusal::Error)
-            }
+            Waiting::Batch(request, messages) => self.commit(context, request, messages),
         };
         if let (Some(waiting), Err(refusal)) = (kept, &decided) {
             if matches!(refusal, Refusal::Error(error) if checks::awaits_page(error)) {
@@ -242,32 +241,44 @@ impl<'a> Publisher<'a> {
                 return Err(waiting);
             }
         }
-        // A duplicate's ack must not come from the cut-off leader of a deleted stream.
-        let is_confirmed_duplicate = |refused: &Refusal| {
-            matches!(refused, Refusal::Duplicate(_)) && context.pace.fitness.is_watched
-        };
-        let answer = match decided {
-            Ok(_) if trace == Trace::Only => Answer::Silent(Bytes::new()),
+        match decided {
+            Ok(_) if trace == Trace::Only => {
+                self.replies.not_stored(context, (request, trace), Answer::Silent(Bytes::new()));
+            }
             Ok(mut proposal) => {
                 proposal.traced = trace != Trace::None;
                 return Ok(Some(proposal));
             }
-            Err(refused) => match self.replies.refusal_of(&refused) {
-                // A deposed leader may still receive a NATS client's message, which its successor
-                // receives too, and stores.
-                Answer::Json(json)
-                    if (refused.is_conflict() || is_confirmed_duplicate(&refused))
-                        && trace == Trace::None
-                        && context.out.clients.owns(request) =>
-                {
-                    self.unconfirmed.push_back((request, json));
-                    return Ok(None);
-                }
-                answer => answer,
-            },
-        };
-        self.replies.not_stored(context, (request, trace), answer);
+            Err(Refusal::Race(expectation)) if trace == Trace::None => {
+                self.await_winner(context, request, expectation);
+            }
+            Err(refusal) => self.refuse(context, (request, trace), &refusal),
+        }
         Ok(None)
+    }
+
+    /// Responds to the client of a publish that is not proposed.
+    fn refuse(
+        &mut self,
+        context: &mut Context<'_>,
+        (request, trace): (RequestId, Trace),
+        refusal: &Refusal,
+    ) {
+        // A duplicate's ack must not come from the cut-off leader of a deleted stream.
+        let is_confirmed_duplicate =
+            matches!(refusal, Refusal::Duplicate(_)) && context.pace.fitness.is_watched;
+        match self.replies.refusal_of(refusal) {
+            // A deposed leader may still receive a NATS client's message, which its successor
+            // receives too, and stores.
+            Answer::Json(json)
+                if (refusal.is_conflict() || is_confirmed_duplicate)
+                    && trace == Trace::None
+                    && context.out.clients.owns(request) =>
+            {
+                self.unconfirmed.push_back((request, json));
+            }
+            answer => self.replies.not_stored(context, (request, trace), answer),
+        }
     }
 
     /// Validates and prepares a message that is not part of a batch.
@@ -361,6 +372,7 @@ impl<'a> Publisher<'a> {
 
     /// The proposal of the next publish that has waited, or of the next schedule that has fired.
     pub(super) fn next_proposal(&mut self, context: &mut Context<'_>) -> Option<Proposal> {
+        self.settle_races(context);
         if let Some(deferred) = self.next_deferred(context) {
             return Some(deferred);
         }

@@ -80,6 +80,7 @@ impl<'a> Replies<'a> {
                 let silent = self.config.no_ack && !error.is(&ApiError::STREAM_SEALED);
                 refusal(self.acks, error).silent_if(silent)
             }
+            Refusal::Race(_) => self.failure(&ApiError::STREAM_WRONG_LAST_SEQUENCE_CONSTANT),
             Refusal::Duplicate(sequence) => {
                 let mut json = BytesMut::with_capacity(self.acks.duplicate_len(*sequence));
                 self.acks.duplicate(*sequence, &mut json);

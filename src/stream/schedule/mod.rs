@@ -224,7 +224,6 @@ impl Schedules {
                 let schedule = Schedule { sequence, repeats_since, next, repeat, due: next };
                 self.set(&subject, schedule);
             }
-            _ if fields.scheduler.is_some() => {}
             _ => self.remove(message.subject),
         }
         if let Some((scheduler, next)) = next_firing_in(fields)

@@ -136,6 +136,14 @@ impl ConsumerConfig {
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         go_json::decode("consumer_config", Framing::Bare, bytes, limits)
     }
+
+    /// The `inactive_threshold`, which is five seconds for an ephemeral consumer that names none.
+    pub(crate) const fn effective_inactive_threshold(&self) -> i64 {
+        match self.inactive_threshold {
+            0 if self.durable_name.is_empty() => 5_000_000_000,
+            threshold => threshold,
+        }
+    }
 }
 
 json_encoders!(ConsumerConfig, Framing::Bare);

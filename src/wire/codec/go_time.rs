@@ -66,6 +66,11 @@ impl GoTime {
         i64::try_from(nanos).ok()
     }
 
+    /// The same instant, which is then written in UTC.
+    pub(crate) const fn in_utc(self) -> Self {
+        Self { offset_minutes: 0, ..self }
+    }
+
     /// Whether this is Go's zero time.
     pub const fn is_zero(self) -> bool {
         self.seconds == ZERO_SECONDS && self.nanos == 0

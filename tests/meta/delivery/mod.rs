@@ -10,6 +10,7 @@ mod pulls;
 mod pushes;
 mod reservations;
 mod starts;
+mod watches;
 
 use jetwake::event::ClientMessage;
 use jetwake::time::Duration;

@@ -172,3 +172,37 @@ fn the_text_of_a_malformed_pull_stays_inside_the_status_line() {
         assert!(!line.contains(['\r', '\n']), "{line}");
     }
 }
+
+#[test]
+fn a_publisher_forges_neither_a_status_nor_a_field_of_the_server() {
+    struct Case {
+        published: &'static str,
+        pulled: &'static str,
+    }
+    let mut client = Client::new();
+    let config = serde_json::json!({
+        "name": "S", "subjects": ["s.>"], "num_replicas": 3, "allow_direct": true,
+        "republish": { "src": "s.>", "dest": "again.>" },
+    });
+    client.servers.js_configure("UPDATE", &config);
+    client.script("consumer {} \n listen again.> \n listen got");
+    for (sequence, Case { published, pulled }) in (1..).zip([
+        Case { published: " 404 No Messages|Order: 7", pulled: "Order: 7" },
+        Case { published: "|Status: 503", pulled: "status: 503" },
+        Case { published: "|Nats-Pin-Id: mine", pulled: "nats-pin-id: mine" },
+        Case { published: "|Nats-Sequence: 99", pulled: "Sequence: 99" },
+    ]) {
+        let header = format!("NATS/1.0{published}||").replace('|', "\r\n");
+        client.servers.client_send("s.a", "", &header, "");
+        client.script(&format!("wait 100 \n pull a => a:{sequence} #{sequence} +0 {pulled}"));
+        let request = format!(r#"{{"seq":{sequence}}}"#);
+        client.servers.client_send("$JS.API.DIRECT.GET.S", "got", "", &request);
+        for subject in ["got", "again.a"] {
+            let message = client.servers.received(subject).remove(0);
+            let lines = Vec::from_iter(super::text(&message.header).lines());
+            let first = |name: &str| lines.iter().find_map(|line| line.strip_prefix(name));
+            assert_eq!((lines[0], first("Status:")), ("NATS/1.0", None), "{subject}");
+            assert_eq!(first("Nats-Sequence: "), Some(&*sequence.to_string()), "{subject}");
+        }
+    }
+}

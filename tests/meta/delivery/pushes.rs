@@ -244,3 +244,15 @@ fn the_log_of_an_ordered_consumer_stays_small() {
     let log = servers.node(leader).status(group).expect("it is open").size;
     assert!(log.records < 600, "{log:?}");
 }
+
+#[test]
+fn a_consumer_that_acknowledges_by_flow_control_asks_a_second_after_a_burst() {
+    Client::new().script(
+        r#"consumer {"deliver_subject":"in.a","ack_policy":"flow_control","idle_heartbeat":61000000000} => {"error":{"err_code":10052}}
+        consumer {"idle_heartbeat":20000000000} => {"config":{"idle_heartbeat":20000000000}}
+        listen in.a
+        publish a => a:1 #1 +0
+        wait 900
+        wait 200 => a:100 FlowControl Request"#,
+    );
+}

@@ -94,3 +94,22 @@ fn the_selection_follows_changes_of_the_stream_and_the_consumer() {
         ),
     ]);
 }
+
+#[test]
+fn a_configuration_is_normalized_as_in_nats_server() {
+    let create = |more: &str| {
+        format!(
+            r#"api CONSUMER.CREATE.S.E {{"stream_name":"S","action":"create","config":{{"name":"E"{more}}}}}"#
+        )
+    };
+    let mut client = Client::new();
+    for more in ["", "", r#","inactive_threshold":5000000000"#] {
+        client.script(&create(more));
+    }
+    client.script(
+        r#"consumer {"pause_until":"2040-01-01T05:00:00+02:00"} => {"config":{"pause_until":"2040-01-01T03:00:00Z"}}
+        api STREAM.CREATE.R {"name":"R","num_replicas":3,"max_bytes":2000}
+        api INFO => {"reserved_storage":6000}
+        api STREAM.CREATE.F {"name":"F","sources":[{"name":"S","filter_subject":"s..a"}]} => {"error":{"err_code":10145}}"#,
+    );
+}

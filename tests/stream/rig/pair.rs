@@ -34,6 +34,13 @@ impl Request<'_> {
         self.answer()
     }
 
+    /// Commits the writes against which the request races, and returns the answer.
+    pub(crate) fn after_race(self) -> String {
+        self.pair.commit();
+        self.pair.propose_own();
+        self.answer()
+    }
+
     /// Commits the request while the follower receives nothing, and returns the answer.
     pub(crate) fn commit_alone(self) -> String {
         self.pair.commit_alone();

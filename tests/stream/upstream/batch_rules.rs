@@ -79,12 +79,15 @@ impl Case {
         }
         let before = (self.stored.len() + self.in_flight.len()) as u64;
         let done = pair.publish_batch(self.batch).id;
-        let early = pair.one.answer(done);
         pair.propose_own();
         pair.commit();
+        // The refusal of a batch that races with a write in flight follows that write.
+        pair.propose_own();
         let last = pair.one.stream.state().last.get();
         match &self.refused {
-            Some(refused) => assert_eq!((&early, last), (refused, before), "{title}"),
+            Some(refused) => {
+                assert_eq!((&pair.one.answer(done), last), (refused, before), "{title}")
+            }
             None => {
                 let count = self.batch.len() as u64;
                 let sequence = before + count;
@@ -293,10 +296,10 @@ fn expect_cases() -> Vec<Case> {
             &[("s.baz", "Nats-Expected-Last-Subject-Sequence: 10", "")],
         )
         .in_flight(&[("s.foo", OF_BAZ)])
-        .refused(400, 10164, WRONG),
+        .refused(400, 10071, "wrong last sequence: 0"),
         Case::new("expect-per-subj-inflight", &[("s.foo", OF_BAZ, "")])
             .in_flight(&[("s.baz", "")])
-            .refused(400, 10164, WRONG),
+            .refused(400, 10071, "wrong last sequence: 1"),
     ]
 }
 

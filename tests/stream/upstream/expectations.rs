@@ -116,7 +116,7 @@ fn jetstream_last_sequence_by_subject_with_subject() {
     }
 }
 
-/// Many publishers come at once, each behind what the others have in flight.
+/// Many publishers come at once, each behind what the others have in flight. The losers get the conflict error, not 10164.
 /// Fails if what is in flight does not count.
 #[test]
 fn jetstream_last_sequence_by_subject_concurrent() {
@@ -126,8 +126,9 @@ fn jetstream_last_sequence_by_subject_concurrent() {
             let ids: Vec<_> =
                 (0..20).map(|_| pair.publish_with("s.foo", &expect(sequence), "").id).collect();
             pair.commit();
+            pair.propose_own();
             let taken = ids.iter().filter(|id| pair.one.answer(**id) == ack(sequence + 1)).count();
-            let wrong = error(400, 10164, "wrong last sequence");
+            let wrong = error(400, 10071, &format!("wrong last sequence: {}", sequence + 1));
             let refused = ids.iter().filter(|id| pair.one.answer(**id) == wrong).count();
             assert_eq!((taken, refused), (1, 19));
         }
@@ -148,13 +149,12 @@ fn jetstream_cluster_expected_per_subject_consistency() {
     // Another message expects the subject's last sequence.
     let of = format!("{}\r\nNats-Expected-Last-Subject-Sequence-Subject: s.foo", expect(0));
     pair.publish_with("s.other", &of, "");
-    assert_eq!(pair.publish_with("s.foo", &expect(0), "").answer(), wrong);
-    pair.commit();
+    assert_eq!(pair.publish_with("s.foo", &expect(0), "").after_race(), wrong);
     assert_eq!(pair.publish_with("s.foo", &expect(0), "").commit(), ack(2));
     // Another message of the subject is in flight, and expects nothing.
     pair.publish("s.foo", "");
-    assert_eq!(pair.publish_with("s.foo", &expect(2), "").answer(), wrong);
-    pair.commit();
+    let conflict = error(400, 10071, "wrong last sequence: 3");
+    assert_eq!(pair.publish_with("s.foo", &expect(2), "").after_race(), conflict);
     assert_eq!(pair.publish_with("s.foo", &expect(3), "").commit(), ack(4));
     // Proposals in flight are forgotten with the leadership too.
     pair.publish_with("s.foo", &expect(4), "");

@@ -17,7 +17,6 @@ use super::accounts::Usage;
 use crate::Inspector;
 use crate::jetstream::{JetStreamSample, Replica};
 use crate::probe::STEP;
-use crate::system::add_process;
 
 /// The time after its creation for which a group need not have started.
 pub(super) const STARTUP_GRACE: Duration = Duration::from_secs(5);
@@ -245,7 +244,7 @@ impl Report {
         let uptime = inspector.started.elapsed().unwrap_or_default();
         let own = |name| inspector.about().page(name, &Value::Null);
         let mut stats = own("statsz").and_then(Result::ok).unwrap_or_else(|| json!({}));
-        add_process(&mut stats, uptime);
+        inspector.process.add_to(&mut stats);
         let process = Process {
             version: env!("CARGO_PKG_VERSION").into(),
             uptime_seconds: uptime.as_secs(),

@@ -130,6 +130,7 @@ impl Router {
             "tls_required": identity.tls_required, "tls_verify": identity.tls_verify,
             "connect_urls": self.connect_urls(), "cluster": { "name": identity.cluster },
             "max_connections": limits.max_connections, "max_control_line": limits.max_control_line,
+            "max_connect_line": limits.max_connect_line.unwrap_or(limits.max_control_line),
             "max_payload": limits.max_payload, "max_pending": limits.max_pending,
             "ping_interval": limits.ping_interval.as_nanos() as u64, "ping_max": limits.ping_max,
             "auth_timeout": limits.auth_timeout.as_secs_f64(),

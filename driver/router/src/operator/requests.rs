@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::is_ticket;
 use crate::accounts::Space;
+use crate::connection::Peer;
 use crate::forward::Origin;
 use crate::frame::{Audience, Frame, Routed};
 use crate::protocol::Message;
@@ -72,6 +73,15 @@ impl Requests {
     }
 }
 
+/// Whether some server may respond to a request for this target, which is `PING` or a server's ID.
+fn may_exist(router: &Router, target: &str) -> bool {
+    let may_have_id = |route: &ConnectionId| match &router.connections[route.0].peer {
+        Peer::Route(route) => route.id.as_ref().is_none_or(|id| id == target),
+        Peer::Client(_) => false,
+    };
+    ["PING", &router.identity.id].contains(&target) || router.routes.values().any(may_have_id)
+}
+
 impl Router {
     /// Takes a client's request if the servers answer it for this role.
     pub(crate) fn take_request(
@@ -85,7 +95,9 @@ impl Router {
         let subject = match subject.split('.').skip(2).collect::<Vec<_>>()[..] {
             ["USER", "INFO"] => None,
             ["ACCOUNT", "PING", "CONNZ"] => Some(format!("{OWN}CONNZ")),
-            ["SERVER", _, ..] if is_operator => Some(subject.into()),
+            ["SERVER", target, ..] if is_operator && may_exist(self, target) => {
+                Some(subject.into())
+            }
             ["ACCOUNT", _, page] if is_operator && ACCOUNT_PAGES.contains(&page) => {
                 Some(subject.into())
             }

@@ -145,3 +145,23 @@ fn a_user_cannot_have_a_response_stored_where_it_may_not_publish() {
         .map(|reply| mesh.say(client, &format!("PUB b {reply} 0||")).contains("with Reply of"));
     assert_eq!(is_denied, [true, false, false]);
 }
+
+#[test]
+fn a_consumer_that_begins_again_ends_the_last_pull_of_each_client() {
+    const NEXT: &str = "$JS.API.CONSUMER.MSG.NEXT.S.C";
+    let ended = |inbox| format!("HMSG {inbox} 1 34 34|NATS/1.0 409 Leadership Change|||");
+    let mut mesh = Mesh::open(3);
+    mesh.node_subscribes(0, NEXT, "");
+    let [one, other] = [1, 2].map(|at| mesh.client(at, &format!("SUB in{at}.* 1|")));
+    mesh.say(one, &format!("PUB {NEXT} in1.a 0||PUB {NEXT} in1.b 0||"));
+    mesh.say(other, &format!("PUB {NEXT} in2.a 0||"));
+    mesh.perform(1, &ClientCommand::EndPulls(NEXT.into()));
+    assert_eq!([one, other].map(|client| mesh.read(client)), ["in1.b", "in2.a"].map(ended));
+
+    mesh.say(one, &format!("PUB {NEXT} in1.c 0||"));
+    assert!(mesh.routers[1].pulls.bytes() > 0);
+    mesh.routers[1].pulls.expire(NOW + Duration::from_mins(1));
+    mesh.perform(2, &ClientCommand::EndPulls(NEXT.into()));
+    assert_eq!((mesh.read(one), mesh.read(other)), (String::new(), String::new()));
+    assert_eq!(mesh.routers[1].pulls.bytes(), 0);
+}

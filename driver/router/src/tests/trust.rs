@@ -145,3 +145,25 @@ fn a_consumers_message_is_denied_by_the_subject_that_the_client_sees() {
     }
     assert_eq!(mesh.read(client), "MSG open 1 0||");
 }
+
+#[test]
+fn a_denial_refuses_only_the_subscriptions_within_it() {
+    let (mut mesh, mut user) = (Mesh::new(1, &Limits::default(), true), restricted());
+    user.permissions.subscribe.deny = vec!["a.*".into()];
+    let client = mesh.login(0, &user);
+    assert!(mesh.say(client, "SUB a.* 1|").contains("Permissions Violation"));
+    assert_eq!(mesh.say(client, "SUB a.> 2|PUB a.b 0||PUB a.b.c 0||"), "MSG a.b.c 2 0||");
+}
+
+#[test]
+fn a_connect_line_may_have_a_limit_of_its_own() {
+    let limits = Limits { max_connect_line: Some(8192), ..Limits::default() };
+    for (verb, length, is_closed) in
+        [("CONNECT", 8000, false), ("CONNECT", 9000, true), ("SUB", 8000, true)]
+    {
+        let mut mesh = Mesh::new(1, &limits, false);
+        let client = mesh.client(0, "");
+        mesh.say(client, &format!(r#"{verb} {{"name":"{}"}} |"#, "n".repeat(length)));
+        assert_eq!(mesh.closed(client).is_some(), is_closed, "{verb} of {length}");
+    }
+}

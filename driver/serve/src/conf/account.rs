@@ -36,5 +36,6 @@ pub(super) fn account_jetstream(setting: &Setting<'_>) -> Result<Option<Account>
         }
     }
     block.ignore("cluster_traffic");
-    block.finish().map(|()| Some(account))
+    block.finish();
+    Ok(Some(account))
 }

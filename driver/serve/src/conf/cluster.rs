@@ -47,7 +47,8 @@ pub(super) fn cluster(setting: &Setting<'_>, config: &mut Config) -> Result<()> 
         Ok(it.number::<u32>()?.filter(|most| *most > 0))
     })?;
     block.ignore("connect_retries connect_backoff pool_size accounts compression write_timeout");
-    block.finish()
+    block.finish();
+    Ok(())
 }
 
 fn authorization(setting: &Setting<'_>) -> Result<Option<Credentials>> {
@@ -55,7 +56,7 @@ fn authorization(setting: &Setting<'_>) -> Result<Option<Credentials>> {
     let user = block.get("user username", Setting::text)?.unwrap_or_default();
     let password = block.get("password pass", Setting::text)?.unwrap_or_default();
     block.ignore("timeout");
-    block.finish()?;
+    block.finish();
     match (user.is_empty(), password.is_empty()) {
         (true, true) => Ok(None),
         (true, false) => Err(setting.error("found a password without a user")),

@@ -50,7 +50,8 @@ fn settings(setting: &Setting<'_>, jetstream: &mut JetStream, config: &mut Confi
     // Every acknowledged write is fsynced, which satisfies any interval.
     block.ignore("sync_interval sync");
     let is_enabled = block.get("enabled enable", Setting::boolean)?.unwrap_or(true);
-    block.finish().map(|()| is_enabled)
+    block.finish();
+    Ok(is_enabled)
 }
 
 fn key(setting: &Setting<'_>) -> Result<Option<String>> {
@@ -89,7 +90,8 @@ fn limits(setting: &Setting<'_>, jetstream: &mut JetStream, node: &mut RawSettin
         if let Some(time) = batch.get("timeout", timeout)?.flatten() {
             node.limits.insert("batch_time".into(), String::from(Span(time)).into());
         }
-        batch.finish()?;
+        batch.finish();
     }
-    block.finish()
+    block.finish();
+    Ok(())
 }

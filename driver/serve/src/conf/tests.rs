@@ -116,6 +116,23 @@ fn errors_name_the_line_and_the_key_but_no_secret() {
 }
 
 #[test]
+fn one_reading_lists_all_faults() {
+    let text = "first: 1\nmqtt { port: 1 }\nport: x\njetstream { inner: 1, max_file: y }\nlast: 1";
+    let error = read(text).unwrap_err();
+    let mut keys = Vec::from_iter(error.lines().map(|line| line.split(": ").nth(1).unwrap()));
+    keys.sort_unstable();
+    assert_eq!(keys, ["first", "jetstream.inner", "jetstream.max_file", "last", "mqtt", "port"]);
+}
+
+#[test]
+fn the_keys_of_nats_server_2_15_4_are_known() {
+    let text =
+        "max_connect_line: 8192, allowed_algorithms: [ed25519], feature_flags { later: true }";
+    assert_eq!(read(text).unwrap().limits.max_connect_line, Some(8192));
+    assert!(read("allowed_algorithms: [ML-DSA-65]").unwrap_err().contains("expected ed25519"));
+}
+
+#[test]
 fn a_zero_selects_the_default() {
     let zeros = read("max_payload: 0\nping_max: 0\nhttp_port: 0").unwrap();
     assert_eq!((zeros.limits, zeros.http), (read("").unwrap().limits, None));

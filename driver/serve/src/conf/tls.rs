@@ -57,7 +57,7 @@ fn read_keys(
     for item in block.take("certs certificates")?.iter().flat_map(Setting::items) {
         let mut pair = item.block()?;
         pairs.push(files(&item, &mut pair)?.ok_or_else(|| item.error(NO_FILES))?);
-        pair.finish()?;
+        pair.finish();
     }
     block.set("ca_file", &mut tls.ca_file, path)?;
     if let Some(verify) = block.take("verify")? {
@@ -104,7 +104,7 @@ fn read_keys(
         "verify_cert_and_check_known_urls",
         "use a CA for this purpose alone",
     )?;
-    block.finish()?;
+    block.finish();
     let mut pairs = pairs.into_iter();
     let CertificateFiles { cert_file, key_file } =
         pairs.next().ok_or_else(|| setting.error(NO_FILES))?;

@@ -45,7 +45,7 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
         let listed = users(&mut block, Role::Application, &permissions, config)?;
         config.logins.extend(listed);
         refuse_if_on(&mut block, "proxy_required", NO_PROXIES)?;
-        block.finish()?;
+        block.finish();
     }
     let system = top.take("system_account system")?;
     let system_name = system.as_ref().map_or(Ok("$SYS".into()), Setting::text)?;
@@ -83,7 +83,7 @@ fn account(name: &str, role: Role, setting: &Setting<'_>, config: &mut Config) -
     let mut block = setting.block()?;
     // It identifies the account only to imports and auth callout.
     block.ignore("nkey");
-    block.allow_unused("exports imports mappings maps limits")?;
+    block.allow_unused("exports imports mappings maps limits");
     let is_named = role == Role::Application && name != GLOBAL;
     match block.get("jetstream", account_jetstream)? {
         _ if name.is_empty() => return Err(setting.error(ACCOUNT_NAME)),
@@ -103,7 +103,8 @@ fn account(name: &str, role: Role, setting: &Setting<'_>, config: &mut Config) -
     let account = if name == GLOBAL { "" } else { name };
     let logins = users(&mut block, role, &permissions, config)?.into_iter();
     config.logins.extend(logins.map(|login| Login { account: account.into(), ..login }));
-    block.finish()
+    block.finish();
+    Ok(())
 }
 
 /// Whether credentials are empty, and nats-server's defaults make that no error.
@@ -142,7 +143,7 @@ fn users(
         let own = user.get("permissions permission authorization", permissions)?;
         let allowed_connection_types = user.get(CONNECTION_TYPES, connection_types)?.flatten();
         refuse_if_on(&mut user, "proxy_required", NO_PROXIES)?;
-        user.finish()?;
+        user.finish();
         let credentials =
             credentials.ok_or_else(|| setting.error("expected either a user or an nkey"))?;
         Ok(Login {
@@ -182,7 +183,8 @@ fn permissions(setting: &Setting<'_>) -> Result<Permissions> {
     if permissions.responses.is_some() {
         permissions.publish.allow.get_or_insert_default();
     }
-    block.finish().map(|()| permissions)
+    block.finish();
+    Ok(permissions)
 }
 
 fn responses(setting: &Setting<'_>) -> Result<Option<(u64, Duration)>> {
@@ -192,7 +194,8 @@ fn responses(setting: &Setting<'_>) -> Result<Option<(u64, Duration)>> {
     let mut block = setting.block()?;
     let most = block.get("max max_msgs max_messages max_responses", Setting::number::<u64>)?;
     let time = block.get("expires expiration ttl", timeout)?.flatten().unwrap_or(RESPONSE_TIME);
-    block.finish().map(|()| Some((most.map_or(1, |most| most.unwrap_or(u64::MAX).max(1)), time)))
+    block.finish();
+    Ok(Some((most.map_or(1, |most| most.unwrap_or(u64::MAX).max(1)), time)))
 }
 
 fn rules(setting: &Setting<'_>, has_queues: bool) -> Result<Rules> {
@@ -213,7 +216,7 @@ fn rules(setting: &Setting<'_>, has_queues: bool) -> Result<Rules> {
         let mut block = setting.block()?;
         block.set("allow", &mut rules.allow, list)?;
         block.set("deny", &mut rules.deny, list)?;
-        block.finish()?;
+        block.finish();
     } else {
         rules.allow = Some(list(setting)?);
     }

@@ -1,4 +1,5 @@
-//! Reads the blocks of a configuration. A key that no code takes is an error.
+//! Reads the blocks of a configuration. A key that no code takes is a fault. The reading goes on after a
+//! fault, so that one run lists them all.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -34,6 +35,35 @@ const GUARDS: [&str; 10] = [
 pub(super) struct Reading {
     pub(super) nats_defaults: bool,
     pub(super) notes: RefCell<Vec<Note>>,
+    faults: RefCell<Vec<ServeError>>,
+}
+
+impl Reading {
+    pub(super) fn new(nats_defaults: bool) -> Self {
+        Self { nats_defaults, notes: RefCell::default(), faults: RefCell::default() }
+    }
+
+    /// Runs a step, and records its fault, unless that may only follow from one within the step.
+    pub(super) fn attempt<T>(&self, step: impl FnOnce() -> Result<T>) -> Option<T> {
+        let before = self.faults.borrow().len();
+        let fault = match step() {
+            Ok(value) => return Some(value),
+            Err(fault) => fault,
+        };
+        if self.faults.borrow().len() == before {
+            self.faults.borrow_mut().push(fault);
+        }
+        None
+    }
+
+    /// Fails with all faults so far.
+    pub(super) fn verdict(&self) -> Result<()> {
+        let mut faults = self.faults.take();
+        match faults.len() {
+            0 | 1 => faults.pop().map_or(Ok(()), Err),
+            _ => Err(ServeError::Several(faults)),
+        }
+    }
 }
 
 /// A value, with the path of its key for errors. Errors do not quote values, which may be secrets.
@@ -54,6 +84,10 @@ pub(super) struct Block<'a> {
 impl<'a> Setting<'a> {
     pub(super) fn error(&self, why: impl std::fmt::Display) -> ServeError {
         self.value.error(format!("{}: {why}", self.name))
+    }
+
+    fn refuse_as_unsupported(&self) {
+        self.reading.faults.borrow_mut().push(self.error(UNSUPPORTED));
     }
 
     /// Accepts the setting with a warning in the log.
@@ -228,7 +262,7 @@ impl<'a> Block<'a> {
     }
 
     /// Accepts the keys of features that jetwake lacks, if their values turn those off.
-    pub(super) fn allow_unused(&mut self, names: &str) -> Result<()> {
+    pub(super) fn allow_unused(&mut self, names: &str) {
         let is_used = |setting: &Setting<'_>| match &setting.value.kind {
             Kind::Block(_) | Kind::List(_) => !is_hollow(setting.value),
             Kind::Text(text) if &**text == "/" => {
@@ -236,12 +270,9 @@ impl<'a> Block<'a> {
             }
             Kind::Text(text) => !["", "0"].contains(&&**text) && setting.boolean().unwrap_or(true),
         };
-        let is_named = |key: &str| names.split(' ').any(|it| key.eq_ignore_ascii_case(it));
-        if let Some((_, used)) = self.rest().find(|(key, it)| is_named(key) && is_used(it)) {
-            return Err(used.error(UNSUPPORTED));
+        for setting in self.take_all(names).iter().filter(|setting| is_used(setting)) {
+            setting.refuse_as_unsupported();
         }
-        self.take_all(names);
-        Ok(())
     }
 
     fn take_all(&mut self, names: &str) -> Vec<Setting<'a>> {
@@ -263,13 +294,14 @@ impl<'a> Block<'a> {
         found.into_iter().map(|entry| self.setting(entry)).collect()
     }
 
-    /// Takes and converts a setting.
+    /// Takes and converts a setting. One with a fault counts as absent.
     pub(super) fn get<T>(
         &mut self,
         names: &str,
         read: impl FnOnce(&Setting<'a>) -> Result<T>,
     ) -> Result<Option<T>> {
-        self.take(names)?.as_ref().map(read).transpose()
+        let Some(setting) = self.take(names)? else { return Ok(None) };
+        Ok(self.reading.attempt(|| read(&setting)))
     }
 
     /// Replaces a value if the block has the setting.
@@ -291,9 +323,11 @@ impl<'a> Block<'a> {
         entries.map(|entry| (&*entry.0.name, self.setting(entry)))
     }
 
-    /// Fails if a key has not been taken.
-    pub(super) fn finish(self) -> Result<()> {
-        self.rest().next().map_or(Ok(()), |(_, setting)| Err(setting.error(UNSUPPORTED)))
+    /// Records a fault for each key that has not been taken.
+    pub(super) fn finish(self) {
+        for (_, setting) in self.rest() {
+            setting.refuse_as_unsupported();
+        }
     }
 
     fn setting(&self, (key, value): &'a (Key, Value)) -> Setting<'a> {

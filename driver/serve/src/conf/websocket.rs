@@ -39,9 +39,9 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
         }
     }
     block.ignore("compression compress");
-    block.allow_unused("jwt_cookie")?;
+    block.allow_unused("jwt_cookie");
     let is_plain = block.get("no_tls", Setting::boolean)?.unwrap_or(false);
-    block.finish()?;
+    block.finish();
     if number.is_some() && own.tls.is_none() && !is_plain {
         return Err(setting.error("expected a tls block, or no_tls: true"));
     }
@@ -60,5 +60,6 @@ fn authorization(setting: &Setting<'_>, own: &mut WebSocket) -> Result<()> {
             (Some(_), Some(_)) => return Err(setting.error("expected either a user or a token")),
             (token, user) => token.or(user),
         };
-    block.finish()
+    block.finish();
+    Ok(())
 }

@@ -62,7 +62,6 @@ impl Server {
             tracing::warn!(target: LOG, "new routes use TLS; the open ones stay without it until one of their servers restarts");
         }
         *current = next;
-        self.monitoring.configure(config);
         // The old users are freed after the router's lock.
         let _replaced = self.shared.with(|state| {
             state.settings.extend(events);
@@ -70,6 +69,7 @@ impl Server {
             state.router.reconfigure(identity, limits);
             replaced
         });
+        self.monitoring.configure(config);
         Ok(pending)
     }
 

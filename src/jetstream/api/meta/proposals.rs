@@ -15,9 +15,11 @@ use serde::Deserialize;
 use super::refusals::{Refusal, Refusals};
 use crate::cluster::assignments::StreamKey;
 use crate::cluster::consumer_group::replicas;
-use crate::cluster::info_request::Topic;
+use crate::cluster::info_request::{Topic, info_subject};
 use crate::cluster::levels::{consumer_level, stream_level};
 use crate::cluster::meta::Meta;
+use crate::cluster::proposal::Decided;
+use crate::cluster::watches;
 use crate::config::GroupKind;
 use crate::context::Context;
 use crate::exchange::{ChangeInquiry, Findings, ToShard};
@@ -25,7 +27,7 @@ use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
 use crate::groups::meta::check_readable;
 use crate::groups::meta_host::MetaHost;
-use crate::ids::{ByteCount, PeerId, RequestId};
+use crate::ids::{ByteCount, PeerId, RequestId, Sequence};
 use crate::jetstream::api::request::ApiRequest;
 use crate::jetstream::api::rules::requests::{Asked, DeliveryFacts};
 use crate::jetstream::link::bad_request;
@@ -66,11 +68,19 @@ struct Lookup {
     change: ApiChange,
     findings: Findings,
     until: Time,
+    /// Whether the change creates a watch that needs the end of its stream.
+    needs_end: bool,
 }
 
 #[derive(Deserialize)]
 struct Info {
     cluster: ClusterInfo,
+    state: Option<State>,
+}
+
+#[derive(Deserialize)]
+struct State {
+    last_seq: u64,
 }
 
 impl ApiChange {
@@ -99,8 +109,23 @@ impl ApiChange {
         }
     }
 
+    /// Whether the change creates a watch that needs the end of its stream. A nats-server in the meta group
+    /// would refuse an assignment with that.
+    fn needs_end(&self, host: &MetaHost) -> bool {
+        let ApiRequest::CreateConsumer { stream, config, .. } = &self.request else { return false };
+        let is_self_managed = host.group().is_some_and(|meta| meta.member.raft.is_self_managed());
+        let Some(foresight) = host.meta().filter(|_| is_self_managed).map(Meta::foresight) else {
+            return false;
+        };
+        let account = ClientInfo::account_of(self.client.as_ref()).into();
+        let key = StreamKey { account, name: stream.clone() };
+        foresight.stream(&key).is_some_and(|stream| watches::starts_at_end(config, &stream.config))
+            && foresight.consumer(&key, &config.name).is_none()
+    }
+
     /// What the decision needs to know of the shard, if anything.
-    fn inquiry(&self, meta: &Meta) -> Option<ChangeInquiry> {
+    fn inquiry(&self, host: &MetaHost) -> Option<ChangeInquiry> {
+        let meta = host.meta()?;
         let account = String::from(ClientInfo::account_of(self.client.as_ref()));
         let key = |name: &String| StreamKey { account: account.clone(), name: name.clone() };
         let (stream, consumer, shrinks) = match &self.request {
@@ -137,6 +162,7 @@ impl ApiChange {
                 .map(|it| it.config.deliver_subject.clone())
                 .unwrap_or_default(),
             shrinks: shrinks.then(|| topic.subject()),
+            needs_end: self.needs_end(host).then(|| info_subject(&account, stream)),
             consumer: topic.consumer,
         })
     }
@@ -166,7 +192,7 @@ impl Proposals {
 
     fn advance(&mut self, host: &mut MetaHost) {
         while let Some(change) = self.queue.pop_front() {
-            if let Some(inquiry) = host.meta().and_then(|meta| change.inquiry(meta)) {
+            if let Some(inquiry) = change.inquiry(host) {
                 self.queue.push_front(change);
                 return host.tell(ToShard::Inquire(inquiry.into()));
             }
@@ -176,14 +202,16 @@ impl Proposals {
 
     /// Takes the shard's findings about the first change.
     pub(super) fn found(&mut self, host: &mut MetaHost, mut findings: Findings) {
-        let (Some(change), groups) = (self.queue.pop_front(), &mut host.groups) else { return };
+        let Some(change) = self.queue.pop_front() else { return };
+        let needs_end = findings.ask.is_some() && change.needs_end(host);
+        let groups = &mut host.groups;
         let has_room = self.lookups.len() < groups.config.limits.meta_requests;
         if let Some((subject, meta)) = findings.ask.take().filter(|_| has_room).zip(groups.meta) {
             let inbox = info_reply_subject(&mut groups.random);
             groups.out.subscribe(meta, inbox.clone());
             groups.out.publish_across(subject, Some(inbox.clone()), Bytes::new());
-            self.lookups
-                .insert(inbox, Lookup { change, findings, until: groups.now + LOOKUP_TIME });
+            let until = groups.now + LOOKUP_TIME;
+            self.lookups.insert(inbox, Lookup { change, findings, until, needs_end });
         } else {
             change.propose(host, &findings, &mut self.refusals);
         }
@@ -192,15 +220,17 @@ impl Proposals {
 
     /// Ends the lookup with this inbox. Returns whether there is one.
     pub(super) fn receive(&mut self, host: &mut MetaHost, inbox: &Subject, info: &Bytes) -> bool {
-        let Some(Lookup { change, findings, .. }) = self.lookups.remove(inbox) else {
+        let Some(Lookup { change, findings, needs_end, .. }) = self.lookups.remove(inbox) else {
             return false;
         };
         let info: Option<Info> = read_json("info", info, &host.groups.config.limits).ok();
+        let state = info.as_ref().and_then(|info| info.state.as_ref()).filter(|_| needs_end);
+        let end = state.map(|state| Sequence::new(state.last_seq));
         let leader = info.map(|info| info.cluster.leader).filter(|name| !name.is_empty());
         host.groups.out.unsubscribe(inbox);
         change.propose(
             host,
-            &Findings { leader: leader.map(|it| PeerId::from_name(&it)), ..findings },
+            &Findings { leader: leader.map(|it| PeerId::from_name(&it)), end, ..findings },
             &mut self.refusals,
         );
         true
@@ -222,7 +252,7 @@ pub(super) fn decide(
     group: &mut Group,
     context: &mut Context<'_>,
     change: ApiChange,
-    &Findings { leader, is_bound, .. }: &Findings,
+    &Findings { leader, is_bound, end, .. }: &Findings,
 ) -> Result<(), ApiError> {
     if !group.member.raft.leads() {
         return Err(ApiError::CLUSTER_NOT_LEADER);
@@ -249,6 +279,9 @@ pub(super) fn decide(
     decided.set_requester(input.subject, change.reply);
     if waiting.new {
         decided.count_updates_from(context.pace.cluster.first_update);
+        if let (Decided::Consumer(_, watch), Some(end)) = (&mut decided, end) {
+            watches::note_end(watch, end);
+        }
     } else if waiting.kind == ResponseType::StreamUpdate {
         decided.count_updates_from(context.pace.cluster.first_update_at(context.wall_time()));
     }

@@ -15,7 +15,7 @@ use crate::stream::duration;
 use crate::subject::{is_subset, is_valid_filter, is_valid_publish};
 use crate::subject_transform::Transform;
 use crate::wire::{
-    AckPolicy, ApiError, ConsumerConfig, DeliverPolicy, MAX_NAME_LEN, PriorityPolicy,
+    AckPolicy, ApiError, ConsumerConfig, DeliverPolicy, GoTime, MAX_NAME_LEN, PriorityPolicy,
     RetentionPolicy, StreamConfig,
 };
 
@@ -96,8 +96,12 @@ pub fn set_defaults(
         config.priority_timeout = DEFAULT_PINNED_TTL;
     }
     if config.ack_policy == AckPolicy::FlowControl && !pedantic {
-        (config.flow_control, config.idle_heartbeat) = (true, SECOND);
+        config.flow_control = true;
+        if config.idle_heartbeat == 0 {
+            config.idle_heartbeat = SECOND;
+        }
     }
+    config.pause_until = config.pause_until.map(GoTime::in_utc);
     Ok(())
 }
 
@@ -175,8 +179,8 @@ fn check_acks(config: &ConsumerConfig) -> Result<(), ApiError> {
     if config.ack_policy == AckPolicy::FlowControl {
         ensure(!config.deliver_subject.is_empty(), &ApiError::CONSUMER_ACK_FC_REQUIRES_PUSH)?;
         ensure(config.flow_control, &ApiError::CONSUMER_ACK_FC_REQUIRES_FC)?;
-        let why = "flow control ack policy heartbeat needs to be 1s";
-        ensure(config.idle_heartbeat == SECOND, &invalid(why))?;
+        let why = "flow control ack policy heartbeat needs to be between 1s and 1m0s";
+        ensure((SECOND..=60 * SECOND).contains(&config.idle_heartbeat), &invalid(why))?;
         ensure(config.max_ack_pending > 0, &ApiError::CONSUMER_ACK_FC_REQUIRES_MAX_ACK_PENDING)?;
         let waits = config.ack_wait != 0 || !config.backoff.is_empty();
         ensure(!waits, &ApiError::CONSUMER_ACK_FC_REQUIRES_NO_ACK_WAIT)?;

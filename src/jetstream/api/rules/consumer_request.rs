@@ -290,6 +290,10 @@ fn change(
         let ConsumerConfig { deliver_policy, opt_start_seq, opt_start_time, .. } = existing.config;
         config = ConsumerConfig { deliver_policy, opt_start_seq, opt_start_time, ..config };
     }
+    // An info shows the default, and a client may send that back.
+    if config.effective_inactive_threshold() == existing.config.effective_inactive_threshold() {
+        config.inactive_threshold = existing.config.inactive_threshold;
+    }
     if request.action == Action::Create && config != existing.config {
         return Err(ApiError::CONSUMER_ALREADY_EXISTS);
     }

@@ -11,7 +11,7 @@ use crate::cluster::assignments::StreamKey;
 use crate::cluster::configs::is_reserved;
 use crate::cluster::inflight::Foresight;
 use crate::sorted::SortedSet;
-use crate::subject::{collide, is_subset, is_valid_publish};
+use crate::subject::{collide, is_subset, is_valid_filter, is_valid_publish};
 use crate::subject_transform::{Transform, TransformError};
 use crate::wire::{ApiError, SourceConsumer, StreamConfig, StreamSource};
 
@@ -65,6 +65,14 @@ pub(super) fn check_origins(config: &StreamConfig) -> Result<(), ApiError> {
         require(is_asset_name(&source.name), ApiError::SOURCE_INVALID_STREAM_NAME)?;
         require(keys.insert(key), ApiError::SOURCE_DUPLICATE_DETECTED)?;
         check_filters(source, SOURCE, is_subset)?;
+        // Before 2.15.4, nats-server stored such a stream.
+        let filter = &source.filter_subject;
+        if !filter.is_empty()
+            && !is_valid_filter(filter.as_bytes())
+            && config.restore_id().is_none()
+        {
+            return Err(SOURCE.filter.with(&[("err", &format!("invalid subject {filter}"))]));
+        }
     }
     let externals = config.mirror.iter().chain(&config.sources).flat_map(|it| &it.external);
     let is_valid = |prefix: &str| prefix.is_empty() || is_valid_publish(prefix.as_bytes());

@@ -4,7 +4,7 @@
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 
-use super::consumer_request::{self, Action, ConsumerRequest};
+use super::consumer_request::{self, ConsumerRequest};
 use super::stream_request::{self, StreamRequest};
 use super::{existing, moves, quotas};
 use crate::cluster::assignments::StreamKey;
@@ -194,15 +194,6 @@ impl Meta {
             ApiRequest::CreateConsumer { stream, config, action, pedantic } => {
                 let stream = key(&stream);
                 self.check_online(&stream)?;
-                // A single nats-server has set the default threshold, so the same request differs.
-                let is_default = config.durable_name.is_empty() && config.inactive_threshold == 0;
-                if is_single
-                    && is_default
-                    && action == Action::Create
-                    && foresight.consumer(&stream, &config.name).is_some()
-                {
-                    return Err(ApiError::CONSUMER_ALREADY_EXISTS);
-                }
                 let request = ConsumerRequest {
                     stream: stream.clone(),
                     config: *config,
@@ -315,7 +306,7 @@ impl Meta {
         let foresight = self.foresight();
         let existing = foresight.consumer(stream, consumer).ok_or(ApiError::CONSUMER_NOT_FOUND)?;
         let mut paused = existing.clone();
-        paused.config.pause_until = (!until.is_zero()).then_some(until);
+        paused.config.pause_until = (!until.is_zero()).then_some(until.in_utc());
         note_consumer_level(&mut paused.config);
         Ok(paused)
     }

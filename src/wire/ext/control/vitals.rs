@@ -88,7 +88,9 @@ impl Revision {
     pub(crate) const TRAILS: Self = Self(4);
     /// The message ids in a stream's snapshot.
     pub(crate) const MESSAGE_IDS: Self = Self(5);
-    pub(crate) const CURRENT: Self = Self::MESSAGE_IDS;
+    /// A watch that has moved begins as of its creation.
+    pub(crate) const MOVED_WATCHES: Self = Self(6);
+    pub(crate) const CURRENT: Self = Self::MOVED_WATCHES;
 }
 
 impl Vitals {

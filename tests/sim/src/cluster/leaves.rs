@@ -18,6 +18,7 @@ use crate::jetstream::clients::Clients;
 use crate::jetstream::plan::Plan;
 use crate::jetstream::routers::{Routers, Segment};
 use crate::jetstream::server::{Connection, Frame, Server};
+use crate::jetstream::watcher::Watcher;
 use crate::network::Machine;
 use crate::numbers::Member;
 use crate::record::Kind;
@@ -79,7 +80,13 @@ impl Cluster {
         if driver.recovers {
             plan.use_memory(&mut driver.dice);
         }
-        let clients = Clients::new(plan, setup.client_interval * 4, &mut server, dice.fork());
+        let mut clients = Clients::new(plan, setup.client_interval * 4, &mut server, dice.fork());
+        // The consumers of other streams are on all their servers.
+        let mut own_dice = Dice::new(dice.clone().bits().rotate_left(17));
+        if is_routed && clients.plan.streams[0]["retention"] == "limits" && own_dice.chance(600_000)
+        {
+            clients.watcher = Some(Watcher::new(own_dice));
+        }
         let promises = Promises::default();
         let quota = Quota::draw(Dice::new(!dice.clone().bits())).filter(|_| is_routed);
         let jetstream = Box::new(JetStream {

@@ -29,6 +29,7 @@ use crate::checkers::{key_history, schedules};
 use crate::jetstream::clients::{CONFIRMATIONS, Clients, publish_number};
 use crate::jetstream::fast_batches;
 use crate::jetstream::plan::{BUCKET, DEAD, FED, FEED, ORDERS, TIMED};
+use crate::jetstream::watcher::{self, Passage};
 use crate::network::Machine;
 use crate::numbers::Member;
 use crate::records::StreamMessage;
@@ -280,6 +281,16 @@ impl Cluster {
             .and_then(|group| self.histories[group.0 as usize].reference.as_ref());
         let has = |sequence| model.is_some_and(|model| model.messages().contains_key(&sequence));
         let streams = Streams { stored, has: &has, letters };
+        for passage in clients.watcher.iter_mut().flat_map(|own| own.passages.drain(..)) {
+            let Passage { sequences, first_publish } = passage;
+            let is_owed = |message: &StreamMessage| {
+                message.subject == watcher::SUBJECT
+                    && publish_number(&message.payload) >= Some(first_publish)
+            };
+            let mut passed = sequences.map(Sequence::new).filter(|sequence| has(*sequence));
+            let missed = passed.find(|sequence| stored.get(sequence).is_some_and(is_owed));
+            broken.extend(missed.map(|at| (watcher::RULE, format!("it has missed message {at}"))));
+        }
         for (name, (group, followed, deliveries)) in &mut promises.consumers {
             while !exempt.contains(group)
                 && Some(*followed) < node.applied(*group)

@@ -14,6 +14,7 @@ use super::fast_batches::{self, FastBatches};
 use super::plan::{BUCKET, BUFFER, JOBS, ORDERS, Plan, TIMED, feed};
 use super::server::{Server, Subscription};
 use super::updates;
+use super::watcher::{Watcher, is_watchers};
 use crate::checkers::key_history::{KeyHistory, Response};
 use crate::dice::Dice;
 
@@ -100,6 +101,8 @@ pub(crate) struct Clients {
     pub(crate) created: SortedMap<String, u64>,
     pub(crate) keys: KeyHistory,
     pub(crate) batches: FastBatches,
+    /// It shares the connection of client 0.
+    pub(crate) watcher: Option<Watcher>,
     /// The messages to publish, each after a delay. The cluster takes them.
     pub(crate) outbox: Vec<(Duration, ClientMessage)>,
     /// The states that were reached. The cluster takes them.
@@ -150,6 +153,7 @@ impl Clients {
             created: SortedMap::new(),
             keys: KeyHistory::default(),
             batches: FastBatches::default(),
+            watcher: None,
             outbox: Vec::new(),
             reached: Vec::new(),
             plan,
@@ -230,6 +234,10 @@ impl Clients {
         }
         if self.draining {
             return Duration::from_millis(20);
+        }
+        if let Some(watcher) = &mut self.watcher {
+            self.outbox
+                .extend(watcher.act(now).into_iter().map(|request| (Duration::ZERO, request)));
         }
         self.repeat_publishes(now);
         self.write();
@@ -421,6 +429,10 @@ impl Clients {
             None if message.subject.starts_with(b"$JS.EVENT.") => self.reached.push("dead letters"),
             None if message.subject.starts_with(CONFIRMATIONS.as_bytes()) => {
                 self.reached.push("acks confirmed");
+            }
+            None if is_watchers(message) => {
+                let watcher = self.watcher.as_mut();
+                self.reached.extend(watcher.and_then(|own| own.receive(message, self.numbered)));
             }
             None => self.read_response(message),
         }

@@ -9,6 +9,7 @@ pub(crate) mod plan;
 pub(crate) mod routers;
 pub mod server;
 pub(crate) mod updates;
+pub(crate) mod watcher;
 
 pub use crate::workload::{attempt_jetstream as attempt, attempt_routed_on};
 

@@ -67,6 +67,7 @@ impl Drop for EarlyPidFile {
 }
 
 pub(in crate::cli) fn run(arguments: &ServeArguments, config: &Config) -> Result<(), Failure> {
+    tracing::info!("Starting jetwake {}", env!("CARGO_PKG_VERSION"));
     block_on(async {
         let mut stop = std::pin::pin!(stop_signal(arguments.until_stdin_closes)?);
         let (mut hangup, mut lame_duck) =

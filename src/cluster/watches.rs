@@ -1,0 +1,85 @@
+//! Moves watches off a server that is gone.
+//!
+//! A *watch* is an ephemeral consumer with one replica in memory and no acks, as clients create it to
+//! watch a bucket or to read in order. It has nothing to lose but its position, so it need not wait for
+//! its server: it begins again on another one, as of its creation. Its client notices that by the consumer
+//! sequence, and goes on from the last message that it has.
+//!
+//! Invariant: a watch that begins again passes over no message that was stored after its creation.
+
+use alloc::string::String;
+
+use super::consumer_group::{group_name, replicas};
+use crate::ids::{PeerId, Sequence};
+use crate::random::Random;
+use crate::sorted::{SortedMap, SortedSet, sort_by_key};
+use crate::wire::control::Unfit;
+use crate::wire::{
+    AckPolicy, ConsumerAssignment, ConsumerConfig, DeliverPolicy, RaftGroup, StorageType,
+    StreamAssignment, StreamConfig,
+};
+
+/// The field of a watch's group with a sequence that its stream had reached before its creation.
+const CREATED_AFTER: &str = "created_after";
+
+/// Whether a consumer has no state that a client relies on. A mirror or source replaces its own.
+fn is_disposable(config: &ConsumerConfig) -> bool {
+    config.ack_policy == AckPolicy::None
+        && config.durable_name.is_empty()
+        && !config.serves_origin_link()
+}
+
+pub(super) fn is_watch(ConsumerAssignment { config, group, .. }: &ConsumerAssignment) -> bool {
+    group.peers.len() == 1 && group.storage == StorageType::Memory && is_disposable(config)
+}
+
+/// Whether a new consumer would be a watch whose start depends on the end of its stream.
+pub(crate) fn starts_at_end(config: &ConsumerConfig, stream: &StreamConfig) -> bool {
+    use DeliverPolicy::{Last, LastPerSubject, New};
+    matches!(config.deliver_policy, New | Last | LastPerSubject)
+        && replicas(config, stream) == 1
+        && (config.mem_storage || stream.storage == StorageType::Memory)
+        && is_disposable(config)
+}
+
+/// Records a sequence that the stream of a new watch has reached.
+pub(crate) fn note_end(watch: &mut ConsumerAssignment, end: Sequence) {
+    watch.group.newer.set(CREATED_AFTER, &end.get());
+}
+
+/// If this is a watch that may have delivered before, the sequence after which its client is owed every
+/// message. It is zero if the meta leader could not learn the end of the stream.
+///
+/// Only a new assignment names a preferred leader. A move and a server's start both drop that.
+pub(crate) fn owed_after(consumer: &ConsumerAssignment) -> Option<Sequence> {
+    let begins_again = is_watch(consumer) && consumer.group.preferred.is_none();
+    let recorded = consumer.group.newer.iter().find(|(name, _)| *name == CREATED_AFTER);
+    let end = recorded.and_then(|(_, number)| number.parse().ok()).unwrap_or(0);
+    begins_again.then_some(Sequence::new(end))
+}
+
+/// The assignment of a watch on another server of its stream; `None` unless its own server is `gone`
+/// and another is not.
+pub(super) fn relocate(
+    watch: &ConsumerAssignment,
+    stream: &StreamAssignment,
+    (gone, unfit): (&SortedSet<PeerId>, &SortedMap<PeerId, Unfit>),
+    random: &mut Random,
+) -> Option<ConsumerAssignment> {
+    if !is_watch(watch) || !watch.group.peers.iter().all(|server| gone.contains(server)) {
+        return None;
+    }
+    let mut candidates = stream.group.staying(stream.config.num_replicas).to_vec();
+    candidates.retain(|server| !gone.contains(server));
+    random.shuffle(&mut candidates);
+    sort_by_key(&mut candidates, |server| unfit.get(server));
+    let group = RaftGroup {
+        peers: [*candidates.first()?].into(),
+        name: group_name("C", 1, StorageType::Memory, random),
+        storage: StorageType::Memory,
+        cluster: watch.group.cluster.clone(),
+        newer: watch.group.newer.clone(),
+        ..RaftGroup::default()
+    };
+    Some(ConsumerAssignment { group, reply: String::new(), ..watch.clone() })
+}
