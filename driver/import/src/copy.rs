@@ -349,16 +349,17 @@ impl Transfer<'_> {
         let subject = &subject;
         if let Some(messages) = self.messages {
             messages.each(|record| {
-                if let Some(it) = record {
+                let is_finished = |at| self.job.finished.contains(&Sequence::new(at));
+                if let Some(it) = record.as_ref().filter(|it| !is_finished(it.sequence)) {
                     let parts = [it.subject, it.header, it.payload];
                     writer.message(Sequence::new(it.sequence), it.time, parts);
-                    digest.add_record(&it);
+                    digest.add_record(it);
                 }
                 if writer.available() > 0 {
                     self.send_output(subject, &mut writer)?;
                     self.progress.add(digest.messages - self.sent);
                     (self.sent, sent_at) = (digest.messages, now());
-                } else if record.is_none() && sent_at.elapsed() > KEEP_ALIVE {
+                } else if sent_at.elapsed() > KEEP_ALIVE {
                     self.requests.send(subject, PADDING, CHUNK_TIMEOUT)?;
                     sent_at = now();
                 }
@@ -478,7 +479,7 @@ impl Chosen<'_> {
         let mut start = ConsumerState::default();
         start.delivered.stream = Sequence::new(config.opt_start_seq.saturating_sub(1));
         let mut state = self.state.cloned().or(from_start.then_some(start))?;
-        make_consistent(&mut state);
+        make_consistent(&mut state, config.ack_policy);
         let ConsumerState { delivered, ack_floor, pending, redelivered } = &mut state;
         if delivered.consumer > Sequence::ZERO {
             delivered.stream = delivered.stream.min(Sequence::new(last));

@@ -1,6 +1,6 @@
 //! What a server tells the others about its store. The same files give the same inventory.
 
-use jetwake::ids::PeerId;
+use jetwake::ids::{PeerId, Sequence};
 use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::wire::{ConsumerConfig, ConsumerState, GoTime, StreamConfig};
 use serde::{Deserialize, Serialize};
@@ -85,4 +85,6 @@ pub(crate) struct Unexplained {
 pub(crate) struct ConsumerReplica {
     pub(crate) log: LogPosition,
     pub(crate) state: Option<ConsumerState>,
+    /// In a work queue, the messages whose acks are in the log. A kill may have prevented their removal.
+    pub(crate) finished: Vec<Sequence>,
 }

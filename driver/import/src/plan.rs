@@ -5,7 +5,7 @@
 use std::cmp::Reverse;
 use std::ops::RangeInclusive;
 
-use jetwake::ids::PeerId;
+use jetwake::ids::{PeerId, Sequence};
 use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::wire::{ConsumerConfig, ConsumerState, RetentionPolicy, StorageType, StreamConfig};
 
@@ -27,6 +27,8 @@ pub(crate) struct Job<'a> {
     pub(crate) messages: u64,
     pub(crate) doubts: &'a [Doubt],
     pub(crate) consumers: Vec<Chosen<'a>>,
+    /// The messages of a work queue that its consumers have acknowledged.
+    pub(crate) finished: SortedSet<Sequence>,
     /// The streams that must exist first, because they keep this one from removing messages.
     pub(crate) after: Vec<&'a str>,
 }
@@ -64,7 +66,8 @@ pub(crate) fn plan_each<'a>(
         let peers =
             stream.definition.peers.iter().filter(|it| !retired.contains(it)).copied().collect();
         let (messages, doubts, consumers, after) = Default::default();
-        let job = Job { key, stream, server, peers, messages, doubts, consumers, after };
+        let finished = SortedSet::new();
+        let job = Job { key, stream, server, peers, messages, doubts, consumers, finished, after };
         match job.choose(all, catalog) {
             Ok(job) => jobs.extend(job),
             Err(why) => faults.push(format!("stream {key:?}: {why}")),
@@ -218,6 +221,7 @@ impl<'a> Job<'a> {
             let best = definition.best(replicas, |it| (it.log, it.state.as_ref().map(known)));
             let best = best.map_err(|why| format!("consumer {name:?}: {why}"))?;
             let state = best.and_then(|(_, replica)| replica.state.as_ref());
+            self.finished.extend(best.iter().flat_map(|(_, replica)| &replica.finished));
             if best.is_none() && !definition.config.mem_storage {
                 tracing::warn!(target: LOG, "stream {key:?}: no server has the state of consumer {name:?}, so it may deliver messages again");
             }

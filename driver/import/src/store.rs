@@ -229,9 +229,10 @@ impl Store {
             };
             let replicas = consumers.iter().map(|(name, it)| {
                 let (dir, group) = (dir.join("obs").join(name), group(&it.group));
+                let (group, retention) = (group.as_deref(), definition.config.retention);
                 (
                     name.clone(),
-                    consumer::read_replica(&dir, &it.config, group.as_deref(), &self.keys),
+                    consumer::read_replica(&dir, &it.config, group, &self.keys, retention),
                 )
             });
             let found = Messages::scan(

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 use jetwake::consumer::Consumer;
-use jetwake::ids::Index;
-use jetwake::wire::{AckPolicy, ConsumerConfig, ConsumerOp, ConsumerState, Op};
+use jetwake::ids::{Index, Sequence};
+use jetwake::wire::{AckPolicy, ConsumerConfig, ConsumerOp, ConsumerState, Op, RetentionPolicy};
 
 use super::files::{MAX_STATE, decrypted, read};
 use super::keys::StoreKeys;
@@ -26,6 +26,7 @@ pub(super) fn read_replica(
     config: &ConsumerConfig,
     group: Option<&Path>,
     keys: &StoreKeys,
+    retention: RetentionPolicy,
 ) -> Result<ConsumerReplica> {
     let (path, mut replica) = (dir.join("o.dat"), ConsumerReplica::default());
     let mut file = read(&path, MAX_STATE)?;
@@ -45,8 +46,14 @@ pub(super) fn read_replica(
         }
         replica.log = Log::open(group, keys)?.replay(|entry| match entry {
             Entry::Snapshot(data) => install(&mut logged, data),
-            Entry::Normal(data) => apply(&mut logged, data),
+            Entry::Normal(data) => apply(&mut logged, data).map(|acked| {
+                replica.finished.extend(acked.filter(|_| retention == RetentionPolicy::WorkQueue));
+            }),
         })?;
+        let ConsumerState { delivered, pending, redelivered, .. } = logged.state();
+        replica.finished.retain(|it| {
+            *it <= delivered.stream && !pending.contains_key(it) && !redelivered.contains_key(it)
+        });
         if replica.state.is_some() || *logged.state() != ConsumerState::default() {
             replica.state = Some(logged.state().clone());
         }
@@ -57,7 +64,7 @@ pub(super) fn read_replica(
 /// Takes a state, unless it is earlier than the consumer's.
 fn install(consumer: &mut Consumer, data: &Bytes) -> Result<(), Box<dyn Error>> {
     let (mut state, base) = ConsumerState::decode(data)?;
-    make_consistent(&mut state);
+    make_consistent(&mut state, consumer.config().ack_policy);
     if progress(&state) >= progress(consumer.state()) {
         consumer.install(Index::ZERO, &state.to_bytes(base))?;
     }
@@ -65,15 +72,25 @@ fn install(consumer: &mut Consumer, data: &Bytes) -> Result<(), Box<dyn Error>> 
 }
 
 /// Removes the contradictions that nats-server tolerates in a state.
-pub(crate) fn make_consistent(state: &mut ConsumerState) {
+pub(crate) fn make_consistent(state: &mut ConsumerState, acks: AckPolicy) {
     let ConsumerState { delivered, ack_floor, pending, .. } = state;
     delivered.consumer = delivered.consumer.max(ack_floor.consumer);
     delivered.stream = delivered.stream.max(ack_floor.stream);
+    // A filtered purge can move either floor over a message that still needs its own ack.
+    for (sequence, delivery) in pending.iter().filter(|_| acks == AckPolicy::Explicit) {
+        ack_floor.stream = ack_floor.stream.min(sequence.previous());
+        // Earlier releases store no consumer sequence.
+        if delivery.sequence > Sequence::ZERO {
+            ack_floor.consumer = ack_floor.consumer.min(delivery.sequence.previous());
+        }
+    }
     pending.retain(|sequence, _| ack_floor.stream < *sequence && *sequence <= delivered.stream);
 }
 
+/// Returns the message that the record acknowledges, if any.
+///
 /// Upstream: `applyConsumerEntries` in `server/jetstream_cluster.go`.
-fn apply(consumer: &mut Consumer, data: &Bytes) -> Result<(), Box<dyn Error>> {
+fn apply(consumer: &mut Consumer, data: &Bytes) -> Result<Option<Sequence>, Box<dyn Error>> {
     let mut op = ConsumerOp::decode(data).map_err(|why| format!("{why}: {UNKNOWN_RECORD}"))?;
     if let Op::Unknown(code) = op.op() {
         return Err(format!("found the operation {code}: {UNKNOWN_RECORD}").into());
@@ -92,7 +109,7 @@ fn apply(consumer: &mut Consumer, data: &Bytes) -> Result<(), Box<dyn Error>> {
         }
     }
     consumer.apply(&op.to_bytes(), false)?;
-    Ok(())
+    Ok(if let ConsumerOp::Acks { stream, .. } = op { Some(stream) } else { None })
 }
 
 /// Orders the states of one consumer from earlier to later.

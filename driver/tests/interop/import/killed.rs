@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::path::PathBuf;
 use std::process::Command;
 
 use async_nats::Client;
 use futures_util::future::select;
 use jetwake::random::Random;
+use jetwake::wire::ConsumerState;
 use jetwake::wire::file_store::Checksum;
 use serde_json::json;
 
@@ -57,6 +59,53 @@ async fn what_nats_server_rebuilds_or_completes_is_no_obstacle() {
     jetwake(&["import", "--check", utf8(&bed.dir(0))]).run().succeeds();
     swap(&mut bed, 0, &[]);
     assert_dump(&first_client(&bed, 0).await, &before).await;
+}
+
+#[tokio::test]
+async fn a_pending_message_below_the_ack_floor_is_still_owed() {
+    let Some(mut bed) = single(Release::Newest).await else { return };
+    let client = bed.client(0).await;
+    fill(&client, json!({"name": "S"}), 4, 5).await;
+    consume(&client, "S", &[true, false, true, true]).await;
+    bed.stop(0);
+    // A filtered purge can leave such a state.
+    let path = stream_file(&bed, 0, "S/obs/C/o.dat");
+    let (mut state, base) = ConsumerState::decode(&fs::read(&path).unwrap().into()).unwrap();
+    state.ack_floor = state.delivered;
+    fs::write(&path, state.to_bytes(base)).unwrap();
+    swap(&mut bed, 0, &[]);
+    let info = granted(&first_client(&bed, 0).await, "CONSUMER.INFO.S.C", &json!({})).await;
+    assert_eq!([&info["num_ack_pending"], &info["ack_floor"]["stream_seq"]], [1, 1]);
+}
+
+#[tokio::test]
+async fn a_work_queue_drops_the_messages_whose_removal_a_kill_has_prevented() {
+    let Some(mut bed) = Bed::start(&Plan::of(Release::Newest, 3)).await else { return };
+    let client = bed.client(0).await;
+    fill(&client, json!({"name": "W", "retention": "workqueue", "num_replicas": 3}), 4, 5).await;
+    let of_stream = |bed: &Bed| {
+        let all = (0..3).flat_map(|server| tree(&bed.dir(server)));
+        let is_streams =
+            |path: &PathBuf| ["/S-R3F-", "/W/msgs/"].iter().any(|it| utf8(path).contains(it));
+        Vec::from_iter(all.filter(|path| path.is_file() && is_streams(path)))
+    };
+    let earlier =
+        of_stream(&bed).into_iter().filter_map(|path| Some((fs::read(&path).ok()?, path)));
+    let earlier = Vec::from_iter(earlier);
+    consume(&client, "W", &[true, false, true]).await;
+    (0..3).for_each(|server| bed.kill(server));
+    of_stream(&bed).iter().for_each(|path| fs::remove_file(path).unwrap());
+    earlier.iter().for_each(|(bytes, path)| fs::write(path, bytes).unwrap());
+
+    let ports = Ports::claim();
+    swap_cluster(&mut bed, &ports, 3);
+    let client = first_client(&bed, 0).await;
+    let info = granted(&client, "STREAM.INFO.W", &json!({"deleted_details": true})).await;
+    let state = &info["state"];
+    assert_eq!(
+        json!([state["first_seq"], state["deleted"], state["last_seq"]]),
+        json!([2, [3], 4])
+    );
 }
 
 /// The stores of three killed servers of 2.15.4, named `n1` to `n3`. The stream `S` had 42 messages. Its consumer
