@@ -9,6 +9,7 @@ use alloc::sync::Arc;
 
 use super::{Context, Founding, Raft, State, view};
 use crate::ids::{PeerId, Term};
+use crate::time::Duration;
 
 impl Raft {
     /// Marks a group that a self-managed meta group assigned, so that all its members are jetwake
@@ -72,6 +73,13 @@ impl Raft {
 
     /// Repeats what a member may have missed before it announced itself.
     pub(super) fn member_announced(&mut self, context: &mut Context<'_>, peer: PeerId) {
+        // A leader that has restarted before its followers campaigned no longer leads.
+        if self.leader() == Some(peer) && context.pace.fitness.is_watched {
+            self.suspect_leader(context, Duration::ZERO, Duration::ZERO);
+            if let State::Follower(follower) = &mut self.state {
+                follower.leader = None;
+            }
+        }
         self.hasten_election(context, peer);
         let is_new = self.assigned || self.self_managed && self.founding == Founding::New;
         if !is_new || self.term() != Term::new(1) || !self.others().contains(&peer) {

@@ -264,6 +264,23 @@ fn a_stopped_server_is_offline_and_is_not_kept() {
     }
 }
 
+#[test]
+fn a_leader_that_restarts_at_once_is_replaced_within_two_seconds() {
+    let mut servers = Servers::serving(3);
+    configure(&mut servers, "CREATE", "S", 3);
+    let (leader, _) = servers.await_stream_leader("S");
+    servers.transfer_meta(leader);
+    servers.wait(SECOND);
+    servers.stop(leader);
+    servers.start(leader);
+    for other in servers.others(leader) {
+        servers.handle(other, Event::Disconnected(servers.peer(leader)));
+        servers.handle(other, Event::Connected(servers.peer(leader)));
+    }
+    servers.wait(SECOND * 2);
+    assert!(servers.leader().is_some() && servers.stream_leader("S").is_some());
+}
+
 /// The meta leader moves at most 256 consumers at a time.
 #[test]
 fn consumers_keep_the_server_to_which_their_stream_shrinks() {
