@@ -104,16 +104,13 @@ pub(crate) fn allow_for_writes(info: &mut ClusterInfo, catchups: &CatchupPeers, 
     }
 }
 
-/// Gives an info the fields that NATS clients expect. `traffic_account` is empty if it is unknown.
+/// Gives an info the form that NATS clients expect.
 ///
 /// For a single replica, keeps only the fields that nats-server reports, which runs it without
 /// Raft. Strict clients reject the others.
-pub(crate) fn adapt_for_clients(info: &mut ClusterInfo, traffic_account: &str) {
+pub(crate) fn adapt_for_clients(info: &mut ClusterInfo) {
     if info.replicas.is_empty() {
         (info.raft_group, info.leader_since) = (String::new(), None);
-    } else {
-        info.system_account = !traffic_account.is_empty();
-        info.traffic_account = traffic_account.into();
     }
     for replica in &mut info.replicas {
         // Clients show zero as "not seen".

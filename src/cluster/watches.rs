@@ -3,7 +3,7 @@
 //! A *watch* is an ephemeral consumer with one replica in memory and no acks, as clients create it to
 //! watch a bucket or to read in order. It has nothing to lose but its position, so it need not wait for
 //! its server: it begins again on another one, as of its creation. Its client notices that by the consumer
-//! sequence, and goes on from the last message that it has.
+//! sequence, and goes on from the last message that it has. See [`Restart`].
 //!
 //! Invariant: a watch that begins again passes over no message that was stored after its creation.
 
@@ -22,9 +22,15 @@ use crate::wire::{
 /// The field of a watch's group with a sequence that its stream had reached before its creation.
 const CREATED_AFTER: &str = "created_after";
 
+/// The time by which the meta leader's clock may be ahead of the stream leader's, in nanoseconds.
+const CLOCK_MARGIN: i64 = 2_000_000_000;
+/// A consumer sequence that no client expects. It is exact in JavaScript.
+const UNEXPECTED: Sequence = Sequence::new(1 << 48);
+
 /// Whether a consumer has no state that a client relies on. A mirror or source replaces its own.
 fn is_disposable(config: &ConsumerConfig) -> bool {
     config.ack_policy == AckPolicy::None
+        && config.mem_storage
         && config.durable_name.is_empty()
         && !config.serves_origin_link()
 }
@@ -38,7 +44,6 @@ pub(crate) fn starts_at_end(config: &ConsumerConfig, stream: &StreamConfig) -> b
     use DeliverPolicy::{Last, LastPerSubject, New};
     matches!(config.deliver_policy, New | Last | LastPerSubject)
         && replicas(config, stream) == 1
-        && (config.mem_storage || stream.storage == StorageType::Memory)
         && is_disposable(config)
 }
 
@@ -47,15 +52,38 @@ pub(crate) fn note_end(watch: &mut ConsumerAssignment, end: Sequence) {
     watch.group.newer.set(CREATED_AFTER, &end.get());
 }
 
-/// If this is a watch that may have delivered before, the sequence after which its client is owed every
-/// message. It is zero if the meta leader could not learn the end of the stream.
-///
-/// Only a new assignment names a preferred leader. A move and a server's start both drop that.
-pub(crate) fn owed_after(consumer: &ConsumerAssignment) -> Option<Sequence> {
-    let begins_again = is_watch(consumer) && consumer.group.preferred.is_none();
-    let recorded = consumer.group.newer.iter().find(|(name, _)| *name == CREATED_AFTER);
-    let end = recorded.and_then(|(_, number)| number.parse().ok()).unwrap_or(0);
-    begins_again.then_some(Sequence::new(end))
+/// The second beginning of a watch that may have delivered before.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Restart {
+    /// Its client is owed every message after this sequence.
+    After(Sequence),
+    /// The meta leader could not learn that sequence. The client is owed every message since this time.
+    Since(i64),
+}
+
+impl Restart {
+    /// Only a new assignment names a preferred leader. A move and a server's start both drop that.
+    pub(crate) fn of(consumer: &ConsumerAssignment) -> Option<Self> {
+        if !is_watch(consumer) || consumer.group.preferred.is_some() {
+            return None;
+        }
+        let recorded = consumer.group.newer.iter().find(|(name, _)| *name == CREATED_AFTER);
+        Some(match recorded.and_then(|(_, number)| number.parse().ok()) {
+            Some(end) => Self::After(Sequence::new(end)),
+            None => {
+                Self::Since(consumer.created.unix_nanos().unwrap_or(0).saturating_sub(CLOCK_MARGIN))
+            }
+        })
+    }
+
+    /// The consumer sequence that follows `last`.
+    ///
+    /// The first message has the number 1. Only a client that has had none accepts it, and so gains a position
+    /// to go on from. No client may accept a later one: nats.go reads on while it replaces its consumer, and
+    /// would take whichever message has the number that it expects.
+    pub(crate) fn number_after(last: Sequence) -> Sequence {
+        if last == Sequence::new(1) { UNEXPECTED } else { last.next() }
+    }
 }
 
 /// The assignment of a watch on another server of its stream; `None` unless its own server is `gone`

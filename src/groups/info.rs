@@ -151,7 +151,7 @@ impl Group {
             info.config.num_replicas = self.member.raft.members().size() as i64;
         }
         if let Some(cluster) = &mut info.cluster {
-            adapt_for_clients(cluster, &context.out.traffic_account);
+            adapt_for_clients(cluster);
         }
         note_stream_level(&mut info.config);
         add_version(&mut info.config.metadata);
@@ -172,7 +172,7 @@ impl Group {
             config.inactive_threshold = config.effective_inactive_threshold();
         }
         if let Some(cluster) = &mut info.cluster {
-            adapt_for_clients(cluster, &context.out.traffic_account);
+            adapt_for_clients(cluster);
         }
         let Topic { stream, consumer: name, created, .. } = self.info.topic.clone();
         Some(ConsumerInfo { stream, name: name.unwrap_or_default(), created, ..info })
@@ -334,6 +334,20 @@ fn cluster(
         catchups,
     });
     allow_for_writes(&mut info, catchups, context.limits.append_entries_in_flight);
+    if !info.replicas.is_empty() {
+        info.traffic_account = context.out.traffic_account.clone();
+        info.system_account = !info.traffic_account.is_empty();
+    }
+    // The first follower to respond completes a new group's quorum. The others are only late.
+    let fitness = &context.pace.fitness;
+    let is_running = |peer: PeerId| fitness.has_pulsed(peer) && fitness.is_responsive(peer);
+    let is_new = raft
+        .status()
+        .leader_since
+        .is_some_and(|it| context.now.since(it) < context.timers.lost_quorum);
+    for unheard in info.replicas.iter_mut().filter(|replica| is_new && replica.active == 0) {
+        unheard.offline &= !unheard.peer.is_some_and(is_running);
+    }
     info
 }
 

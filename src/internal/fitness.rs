@@ -106,6 +106,11 @@ impl Fitness {
         self.peers.get(&peer).is_some_and(|peer| peer.is_deaf)
     }
 
+    /// Whether a peer's connection has closed since its last pulse.
+    pub(crate) fn is_disconnected(&self, peer: PeerId) -> bool {
+        self.peers.get(&peer).is_some_and(|peer| peer.is_disconnected)
+    }
+
     /// Whether a peer could win an election.
     pub(crate) fn is_responsive(&self, peer: PeerId) -> bool {
         self.of(peer) < Some(Unfit::HungDisk)

@@ -16,7 +16,9 @@ const STATUS: &[u8] = b"Status";
 /// The length of the text between the version and the end of the first line.
 fn status_length(header: &[u8]) -> usize {
     let Some(rest) = header.strip_prefix(VERSION) else { return 0 };
-    rest.iter().position(|byte| matches!(byte, b'\r' | b'\n')).unwrap_or(rest.len())
+    // Go's clients end the line only at a line feed, and skip a carriage return within it.
+    let line = rest.split(|byte| *byte == b'\n').next().unwrap_or_default();
+    line.strip_suffix(b"\r").unwrap_or(line).len()
 }
 
 /// The header as a stream stores it. Upstream: `removeHeaderStatusIfPresent` in `server/client.go`.
@@ -73,6 +75,7 @@ mod tests {
             case("NATS/1.0 404 No Messages|A: 1||", true, "NATS/1.0|A: 1||"),
             case("NATS/1.0 503||", false, ""),
             case("NATS/1.0100", false, ""),
+            case("NATS/1.0\r409 Consumer Deleted|A: 1||", false, "NATS/1.0|A: 1||"),
             case("NATS/1.0 404\nA: 1||", false, "NATS/1.0\nA: 1||"),
             case("NATS/1.0|Status: 404||", false, "NATS/1.0|status: 404||"),
             case("NATS/1.0|Status: 404||", true, "NATS/1.0|Status: 404||"),

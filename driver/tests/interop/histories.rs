@@ -44,5 +44,5 @@ fn the_watches_of_nats_go_survive_their_server() {
     command.args(["-timeout", "2m"]);
     let table = command.run().succeeds();
     let row = table.lines().find(|row| row.contains("missed heartbeats")).expect(&table);
-    assert_eq!(row.split('|').nth(2).map(str::trim), Some("0"), "{table}");
+    assert_eq!(row.split('|').nth(2).map(str::trim), Some("0.00"), "{table}");
 }

@@ -54,7 +54,7 @@ fn is_consecutive(answers: &[Value]) -> bool {
 
 async fn bytes_and_order_are_kept(leaf: bool) {
     let Some((rig, mut client)) = steady(leaf).await else { return };
-    let odd: [(&[u8], Vec<u8>); 10] = [
+    let mut odd: [(&[u8], Vec<u8>); 10] = [
         (b"s.a", header("My Key: v")),
         (b"t.a", header("Größe: 1")),
         (b"s.a", header(b"Name: caf\xe9")),
@@ -75,6 +75,8 @@ async fn bytes_and_order_are_kept(leaf: bool) {
     let (stored, _) =
         reader.read("S", first, 100, ByteCount::new(1 << 20)).await.expect("messages");
     let stored: Vec<_> = stored.iter().map(|it| (&it.subject[..], it.header.to_vec())).collect();
+    // Only a status is not stored.
+    odd[5].1.clear();
     assert_eq!(stored, odd);
 
     // A batch keeps its order across subscriptions. The largest one may end with a marker.

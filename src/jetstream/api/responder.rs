@@ -4,8 +4,8 @@
 //! all others, and for streams and consumers that do not exist or are offline. Without a meta
 //! group, the leader of the first configured stream that has one takes its place.
 //!
-//! A member that knows no leader keeps the request for half a second, in case it is elected. After
-//! that, the members take turns: the first one that is running responds, and tells the others.
+//! A member that knows no leader, or whose leader's connection has closed, keeps the request for half a
+//! second, in case it is elected. After that, the members without a leader take turns: the first one that is running responds, and tells the others.
 //!
 //! The followers can apply a change, and respond to it, before the meta leader's disk has it. The
 //! meta leader therefore reads its assignments only once it has applied all that was committed when
@@ -261,8 +261,11 @@ fn follower_responder(
     arrived: Time,
     replica: Option<GroupId>,
 ) -> Responder {
-    if own.leader.is_some_and(|leader| leader != groups.me) {
-        return Responder::Other;
+    if let Some(leader) = own.leader.filter(|leader| *leader != groups.me) {
+        // An election is about to begin. The clients of a killed server send their requests just now.
+        let due = arrived + LEADER_WAIT;
+        let is_doubtful = groups.pace.fitness.is_disconnected(leader) && due > groups.now;
+        return if is_doubtful { Responder::Unknown { due } } else { Responder::Other };
     }
     let give_up = arrived + MAX_WAIT;
     let earliest = match own.opened {

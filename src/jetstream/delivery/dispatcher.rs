@@ -34,6 +34,7 @@ use super::turn::{Advisory, Source, Task, Turn, positive};
 use super::watch::Await;
 use crate::canary::inject_bug;
 use crate::cluster::assignments::StreamKey;
+use crate::cluster::watches::Restart;
 use crate::command::Report;
 use crate::consumer::{Consumer, LiveInfo};
 use crate::event::ClientMessage;
@@ -110,8 +111,8 @@ pub(super) struct Dispatcher {
     pub(super) reader: Option<Reader>,
     /// A new consumer's reader, while it searches for its starting position.
     pub(super) starting: Option<Box<Reader>>,
-    /// See [`owed_after`](crate::cluster::watches::owed_after).
-    pub(super) owed_after: Option<Sequence>,
+    /// It is set for a watch that begins again.
+    pub(super) restart: Option<Restart>,
     pub(super) pulls: Pulls,
     pub(super) push: Option<Push>,
     pub(super) acks: Acks,
@@ -181,7 +182,7 @@ impl Dispatcher {
             deadline: None,
             reader: None,
             starting: None,
-            owed_after: None,
+            restart: None,
             pulls: Pulls::default(),
             push: None,
             acks: Acks::default(),
@@ -381,7 +382,7 @@ impl Dispatcher {
             }
             let starting = match self.starting.take() {
                 Some(reader) => reader,
-                None => Box::new(Reader::start(turn.consumer.config(), index, self.owed_after)?),
+                None => Box::new(Reader::start(turn.consumer.config(), index, self.restart)?),
             };
             let stream = self.starting.insert(starting).first(turn, index)?;
             // In nats-server, only a single replica starts with an ack floor.
@@ -666,7 +667,11 @@ impl Dispatcher {
         if let Some(push) = &mut self.push {
             push.capture.check_credit(turn).map_err(Stop::Paced)?;
         }
-        let at = SequencePair { consumer: self.delivered.consumer.next(), stream: sequence };
+        let number = match self.restart {
+            Some(_) => Restart::number_after(self.delivered.consumer),
+            None => self.delivered.consumer.next(),
+        };
+        let at = SequencePair { consumer: number, stream: sequence };
         let ack = AckSubject {
             deliveries: count,
             stream: sequence,

@@ -51,7 +51,7 @@ use super::backup::Transfers;
 use super::link::{Link, is_foreign};
 use crate::cluster::assignments::Assignments;
 use crate::cluster::configs::filters;
-use crate::cluster::watches::owed_after;
+use crate::cluster::watches::Restart;
 use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
@@ -449,7 +449,7 @@ impl Delivery {
         let subscriptions = dispatcher.subscribe(&config, domain, long);
         groups.out.set_client_subscriptions(Route::Consumer(id), subscriptions);
         if is_new {
-            dispatcher.owed_after = assignment_of(groups, &dispatcher).and_then(owed_after);
+            dispatcher.restart = assignment_of(groups, &dispatcher).and_then(Restart::of);
             dispatcher.end_earlier_pulls(&mut groups.out);
         }
         (dispatcher.stream, dispatcher.revision, dispatcher.filters) = (stream, revision, filters);

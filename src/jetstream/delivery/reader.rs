@@ -11,6 +11,7 @@ use super::acks::Redeliveries;
 use super::read_budget::Supply;
 use super::turn::{Task, Turn};
 use crate::cluster::configs::filters;
+use crate::cluster::watches::Restart;
 use crate::command::Message;
 use crate::ids::{LoadId, Sequence};
 use crate::internal::work::Exhausted;
@@ -78,14 +79,18 @@ impl Reader {
         Self::new(Cursor::new(Filters::new(filters(config)), from))
     }
 
-    /// Creates a reader that starts where the deliver policy says. With `owed_after`, it starts as if
-    /// the stream ended there.
+    /// Creates a reader that starts where the deliver policy says. With a `restart`, it starts as if
+    /// the stream ended where it did at the consumer's creation.
     pub(super) fn start(
         config: &ConsumerConfig,
         index: &StreamIndex,
-        owed_after: Option<Sequence>,
+        restart: Option<Restart>,
     ) -> Result<Self, Exhausted> {
-        let first_new = owed_after.map_or(index.last(), |end| end.min(index.last())).next();
+        let first_new = match restart {
+            Some(Restart::After(end)) => end.min(index.last()).next(),
+            Some(Restart::Since(time)) => index.first_at_or_after_time(time)?,
+            None => index.last().next(),
+        };
         let first = match config.deliver_policy {
             DeliverPolicy::All | DeliverPolicy::LastPerSubject => Sequence::ZERO,
             DeliverPolicy::Last => {

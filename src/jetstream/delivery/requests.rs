@@ -89,7 +89,7 @@ impl Dispatcher {
     /// Has the clients of a watch that begins again repeat their pulls. No other replica has recorded their
     /// [inboxes](super::inboxes), but their own servers know them.
     pub(super) fn end_earlier_pulls(&self, out: &mut Outbox) {
-        let is_needed = self.owed_after.is_some() && self.push.is_none();
+        let is_needed = self.restart.is_some() && self.push.is_none();
         if is_needed && out.can_hold && out.clients.is_connected() {
             out.push_for_clients(ClientCommand::EndPulls(format!("{NEXT}{}", self.names).into()));
         }

@@ -81,7 +81,8 @@ func watches(c *cluster) (figures []float64) {
 			}
 			c.nc.Close()
 			n.stop(syscall.SIGKILL)
-			c.secondsToStart(n)
+			c.run(n)
+			c.await(n.name+" is healthy", n.isHealthy)
 			c.connect(n)
 		}
 	}

@@ -2,6 +2,7 @@
 
 use jetwake::event::Event;
 use jetwake::time::Duration;
+use jetwake::wire::AckSubject;
 use serde_json::{Value, json};
 
 use super::Client;
@@ -18,6 +19,11 @@ fn watching(servers: usize, changes: &Value) -> Client {
         let outsider = (0..servers).find(|at| !hosts.contains(at)).unwrap();
         client.servers.transfer_meta(outsider);
     }
+    ok(client.servers.js("CONSUMER.CREATE.S.C", &watch_request(changes)));
+    client
+}
+
+fn watch_request(changes: &Value) -> String {
     let mut config = json!({
         "name": "C", "deliver_subject": "in.a", "ack_policy": "none", "num_replicas": 1,
         "mem_storage": true, "filter_subject": "s.*", "inactive_threshold": 600_000_000_000_u64,
@@ -25,17 +31,20 @@ fn watching(servers: usize, changes: &Value) -> Client {
     for (name, value) in changes.as_object().unwrap() {
         config[name] = value.clone();
     }
-    let request = json!({ "stream_name": "S", "config": config }).to_string();
-    ok(client.servers.js("CONSUMER.CREATE.S.C", &request));
-    client
+    json!({ "stream_name": "S", "config": config }).to_string()
 }
 
-/// The stream sequences that have arrived, each with its consumer sequence.
-fn arrived(client: &mut Client) -> String {
-    let deliveries = client.take();
-    let short =
-        deliveries.iter().map(|text| text[2..].split(" +").next().unwrap().replace(' ', ""));
-    Vec::from_iter(short).join(" ")
+/// The stream sequences that have arrived. Only the first may have a consumer sequence that a client expects.
+fn arrived(client: &mut Client) -> Vec<u64> {
+    client.deliveries.clear();
+    client.take();
+    let acks = client.deliveries.iter().map(|message| AckSubject::parse(&message.reply).unwrap());
+    let checked = acks.enumerate().map(|(index, ack)| {
+        let number = ack.consumer.get();
+        assert!(if index == 0 { number == 1 } else { number >= 1 << 48 }, "{ack:?}");
+        ack.stream.get()
+    });
+    checked.collect()
 }
 
 fn await_other_leader(client: &mut Client, old: usize) {
@@ -47,13 +56,13 @@ fn await_other_leader(client: &mut Client, old: usize) {
 fn a_watch_begins_again_as_of_its_creation_within_a_second_of_the_election() {
     struct Case {
         policy: &'static str,
-        again: &'static str,
+        again: &'static [u64],
     }
     let cases = [
-        Case { policy: "new", again: "4#1 5#2" },
-        Case { policy: "last", again: "4#1 5#2" },
-        Case { policy: "last_per_subject", again: "2#1 3#2 4#3 5#4" },
-        Case { policy: "all", again: "1#1 2#2 3#3 4#4 5#5" },
+        Case { policy: "new", again: &[4, 5] },
+        Case { policy: "last", again: &[4, 5] },
+        Case { policy: "last_per_subject", again: &[2, 3, 4, 5] },
+        Case { policy: "all", again: &[1, 2, 3, 4, 5] },
     ];
     // With five servers, the meta leader must ask for the end of the stream.
     for (Case { policy, again }, servers) in cases.iter().flat_map(|case| [(case, 3), (case, 5)]) {
@@ -108,4 +117,49 @@ fn a_consumer_with_a_position_to_keep_waits_for_its_server() {
         client.servers.wait(SECOND * 5);
         assert_eq!(client.servers.consumer_hosts("S", "C"), [host], "{changes}");
     }
+}
+
+#[test]
+fn a_watch_that_was_created_without_a_leader_of_its_stream_gets_no_old_messages() {
+    let mut client = Client::of(Servers::serving(5));
+    client.script("listen in.a \n publish a b \n wait 5000");
+    let hosts = client.servers.hosts("S");
+    client.servers.transfer_meta((0..5).find(|at| !hosts.contains(at)).unwrap());
+    client.servers.stop_each(hosts[1..].to_vec());
+    client.servers.restart_each([hosts[0]]);
+    client.servers.wait(SECOND * 30);
+    let request = watch_request(&json!({ "deliver_policy": "new" }));
+    client.servers.client_send("$JS.API.CONSUMER.CREATE.S.C", "in.b", "", &request);
+    client.servers.wait(SECOND * 2);
+    client.servers.start_each(hosts[1..].to_vec());
+    client.servers.wait(SECOND * 20);
+    client.script("publish a => a:3 #1 +0, b:confirmed");
+    client.servers.stop(client.leader());
+    client.servers.wait(SECOND * 5);
+    assert_eq!(arrived(&mut client), [3]);
+}
+
+#[test]
+fn a_watch_is_created_although_the_meta_leader_has_just_been_killed() {
+    let mut client = Client::new();
+    client.script("wait 1000");
+    let (leader, servers) = (client.servers.meta_leader(), &mut client.servers);
+    servers.stop(leader);
+    for other in servers.others(leader) {
+        servers.handle(other, Event::Disconnected(servers.peer(leader)));
+    }
+    ok(client.servers.js("CONSUMER.CREATE.S.C", &watch_request(&json!({}))));
+}
+
+#[test]
+fn the_response_to_a_creation_shows_no_running_server_as_offline() {
+    let mut servers = Servers::serving(5);
+    servers.wait(SECOND * 2);
+    let slow = servers.meta_follower();
+    servers.with_slow_disk(slow, |servers| {
+        let created = servers.js_create(json!({ "name": "S", "num_replicas": 5 }));
+        let replicas = created["cluster"]["replicas"].as_array().unwrap();
+        assert!(replicas.iter().any(|replica| replica["current"] == false), "{created}");
+        assert!(replicas.iter().all(|replica| replica["offline"].is_null()), "{created}");
+    });
 }

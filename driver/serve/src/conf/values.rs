@@ -270,9 +270,11 @@ impl<'a> Block<'a> {
             }
             Kind::Text(text) => !["", "0"].contains(&&**text) && setting.boolean().unwrap_or(true),
         };
-        for setting in self.take_all(names).iter().filter(|setting| is_used(setting)) {
-            setting.refuse_as_unsupported();
+        let is_named = |key: &str| names.split(' ').any(|it| key.eq_ignore_ascii_case(it));
+        for (_, used) in self.rest().filter(|(key, setting)| is_named(key) && is_used(setting)) {
+            used.refuse_as_unsupported();
         }
+        self.take_all(names);
     }
 
     fn take_all(&mut self, names: &str) -> Vec<Setting<'a>> {

@@ -37,7 +37,8 @@ const LOGINS: [&str; 8] = [
     r#""auth_token":"q","#,
 ];
 const SUBJECTS: [&str; 4] = ["a.x", "a.y", "a.x.z", "b"];
-const FILTERS: [&str; 6] = ["a.x", "a.y", "b", "a.*", "a.>", "*.x"];
+/// Not `a.>`, which nats-server refuses beside a denial of `a.*` only before 2.15.4.
+const FILTERS: [&str; 6] = ["a.x", "a.y", "b", "a.*", "a.*.>", "*.x"];
 
 #[derive(Clone, Debug)]
 enum Part {

@@ -45,6 +45,8 @@ pub(crate) struct Watcher {
     resumes_at: Option<u64>,
     last_delivery: u64,
     last_message: u64,
+    /// Whether it must replace its consumer. Like nats.go's `Consume`, it reads on until it has done that.
+    has_seen_gap: bool,
     /// The cluster takes them.
     pub(crate) passages: Vec<Passage>,
 }
@@ -61,6 +63,7 @@ impl Watcher {
             resumes_at: None,
             last_delivery: 0,
             last_message: 0,
+            has_seen_gap: false,
             passages: Vec::new(),
         }
     }
@@ -75,6 +78,9 @@ impl Watcher {
 
     /// Returns the requests that are due.
     pub(crate) fn act(&mut self, now: Time) -> Vec<ClientMessage> {
+        if std::mem::take(&mut self.has_seen_gap) {
+            self.replace_consumer(Some(self.last_message + 1));
+        }
         if self.ends_at <= now && self.create_at.is_none() {
             self.ends_at = now + self.dice.duration(&(RETRY..Duration::from_secs(8)));
             self.replace_consumer(None);
@@ -133,7 +139,7 @@ impl Watcher {
             return None;
         }
         if ack.consumer.get() != self.last_delivery + 1 {
-            self.replace_consumer(Some(self.last_message + 1));
+            self.has_seen_gap = true;
             return (ack.consumer.get() == 1).then_some("watches that began again");
         }
         let sequences = self.last_message + 1..ack.stream.get();
