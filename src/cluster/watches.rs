@@ -28,7 +28,7 @@ const CLOCK_MARGIN: i64 = 2_000_000_000;
 const UNEXPECTED: Sequence = Sequence::new(1 << 48);
 
 /// Whether a consumer has no state that a client relies on. A mirror or source replaces its own.
-fn is_disposable(config: &ConsumerConfig) -> bool {
+pub(crate) fn is_disposable(config: &ConsumerConfig) -> bool {
     config.ack_policy == AckPolicy::None
         && config.mem_storage
         && config.durable_name.is_empty()

@@ -8,7 +8,8 @@
 //! * `call` and `request` parse a request, and `rules` decides on a change.
 //! * `review` follows the local groups, and sets their subscriptions. `holds` has the requests for a
 //!   leader that steps down wait for its successor.
-//! * `route` routes requests, and `responder` selects the node that responds. `account`, `streams`
+//! * `route` routes requests, and `responder` selects the node that responds. `recent` repeats
+//!   those that a killed leader may have missed. `account`, `streams`
 //!   and `leaders` serve them. `changes` and `creations` respond to committed changes of the meta group.
 //! * `meta` is the meta leader's side, in the coordinator. The shard runs the rest.
 
@@ -19,6 +20,7 @@ mod creations;
 mod holds;
 mod leaders;
 pub(crate) mod meta;
+mod recent;
 pub mod request;
 mod responder;
 mod review;
@@ -31,6 +33,7 @@ use self::holds::Holds;
 pub(super) use self::holds::note_held;
 pub(crate) use self::leaders::hand_over_group;
 pub(super) use self::leaders::inquire;
+use self::recent::RecentCreations;
 use self::responder::Standby;
 use self::review::Reviewed;
 pub(super) use self::route::subscribe_to_api;
@@ -47,6 +50,7 @@ use crate::wake::{Wake, earliest};
 #[derive(Debug, Default)]
 pub(super) struct Api {
     standby: Standby,
+    recent: RecentCreations,
     unreported: Unreported,
     holds: Holds,
     /// The state of each open group at its last review.
@@ -108,6 +112,7 @@ impl Api {
     pub(super) fn deadline(&self, parts: &Parts) -> Option<(Time, Wake)> {
         earliest!(
             self.standby.deadline(),
+            self.recent.deadline(),
             self.unreported.deadline(),
             self.hand_over_at,
             parts.link.deadline(),
@@ -121,6 +126,7 @@ impl Api {
     pub(super) fn deadline_reached(&mut self, groups: &mut Groups, parts: &mut Parts) {
         if self.deadline(parts).is_some_and(|(time, _)| time <= groups.now) {
             self.answer_due_standby(groups, parts);
+            self.recent.expire(groups.now);
             self.expire_changes(groups, &mut parts.link);
             parts.transfers.deadline_reached(groups.now);
             parts.link.announce_usage_if_due(groups);

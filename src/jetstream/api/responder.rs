@@ -153,6 +153,9 @@ impl Api {
 
     /// Decides again on all waiting requests whose record has been applied.
     pub(crate) fn retry_standby(&mut self, groups: &mut Groups, parts: &mut Parts) {
+        for (arrived, request) in self.recent.take_missed(groups) {
+            self.handle_message(groups, parts, request, Some(arrived));
+        }
         let applied = applied_assignments(groups);
         for one in self.standby.take(|one| one.after <= applied) {
             self.handle_message(groups, parts, one.message, Some(one.arrived));

@@ -144,6 +144,9 @@ impl Api {
             _ => responder(groups, &parts.link, scope, call, arrived),
         };
         let group = match responder {
+            Responder::Other if call.kind == ResponseType::ConsumerCreate && arrived.is_none() => {
+                return self.recent.note(groups, message);
+            }
             Responder::Other => return,
             Responder::Unknown { due } => {
                 return self.stand_by(groups, &mut parts.link, message, arrived, due);

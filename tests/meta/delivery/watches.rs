@@ -6,6 +6,7 @@ use jetwake::wire::AckSubject;
 use serde_json::{Value, json};
 
 use super::Client;
+use crate::rig::nats::json;
 use crate::rig::{Servers, ok, server_name};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -141,14 +142,28 @@ fn a_watch_that_was_created_without_a_leader_of_its_stream_gets_no_old_messages(
 
 #[test]
 fn a_watch_is_created_although_the_meta_leader_has_just_been_killed() {
-    let mut client = Client::new();
-    client.script("wait 1000");
-    let (leader, servers) = (client.servers.meta_leader(), &mut client.servers);
-    servers.stop(leader);
-    for other in servers.others(leader) {
-        servers.handle(other, Event::Disconnected(servers.peer(leader)));
+    for is_noticed in [true, false] {
+        let mut client = Client::new();
+        client.script("wait 1000");
+        let (leader, servers) = (client.servers.meta_leader(), &mut client.servers);
+        let notice = |servers: &mut Servers| {
+            for other in servers.others(leader) {
+                servers.handle(other, Event::Disconnected(servers.peer(leader)));
+            }
+        };
+        servers.stop(leader);
+        if is_noticed {
+            notice(servers);
+        }
+        servers.client_send("$JS.API.CONSUMER.CREATE.S.C", "in.b", "", &watch_request(&json!({})));
+        servers.wait(Duration::from_millis(10));
+        if !is_noticed {
+            notice(servers);
+        }
+        servers.wait(SECOND);
+        let responses = Vec::from_iter(servers.received("in.b").iter().map(json));
+        assert!(matches!(&responses[..], [only] if only["name"] == "C"), "{responses:?}");
     }
-    ok(client.servers.js("CONSUMER.CREATE.S.C", &watch_request(&json!({}))));
 }
 
 #[test]
