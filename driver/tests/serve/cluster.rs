@@ -136,7 +136,7 @@ async fn a_restarted_server_is_ready_once_it_has_its_replicas_in_memory() {
     }
     servers.kill(2);
     start(&mut servers, 2).await;
-    let began = std::time::Instant::now();
+    let began = tokio::time::Instant::now();
     // A pause between the probes could hide an early success.
     while servers.get(2, "/healthz?js-server-only=true").await.0 != 200 {
         assert!(began.elapsed() < PATIENCE);
