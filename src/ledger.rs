@@ -10,7 +10,7 @@
 //! ```
 //! use jetwake::ledger::{Ledger, Part, Stage};
 //!
-//! let mut ledger = Ledger::new(Some(248 << 20));
+//! let mut ledger = Ledger::new(Some(256 << 20));
 //! assert_eq!(ledger.limit(Part::Logs, Stage::Slow), 96 << 20);
 //! // Two parts that both want more get the same.
 //! ledger.set(Part::Deliveries, 120 << 20);
@@ -299,8 +299,7 @@ impl Ledger {
     }
 
     /// What the data leaves to traffic and caches. A quarter of the budget stays with the allocator and the
-    /// copies that nothing counts, and
-    /// a sixteenth is free however much data there is.
+    /// copies that nothing counts, and a sixteenth is free however much data there is.
     pub fn free(&self) -> u64 {
         let Some(budget) = self.budget else { return u64::MAX };
         let data = self.held.of_kind(Kind::Data) - self.held[Part::Reserved];
