@@ -600,7 +600,11 @@ impl Dispatcher {
         }
         let mut again = first_due.is_some();
         if let Some(keys) = self.acks.keys.as_mut().filter(|_| undelivered > 0) {
-            again &= !keys.is_turn_of_new(turn);
+            // While memory is short, the due message that it holds may leave no room to read a new one.
+            let is_scarce =
+                turn.shared.reads.is_scarce(Supply::of(turn.context.pace, turn.context.out));
+            let can_have_new = !is_scarce || reader.peek(index, &self.acks.due, false).is_some();
+            again &= !(can_have_new && keys.is_turn_of_new(turn));
             if !again && let Some(last) = keys.defer_unread(turn, reader, index)? {
                 self.delivered.stream = last;
                 return if turn.consumer.steps_in_flight() < MAX_STEPS {
