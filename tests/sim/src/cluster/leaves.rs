@@ -85,7 +85,7 @@ impl Cluster {
         let mut own_dice = Dice::new(dice.clone().bits().rotate_left(17));
         if is_routed && clients.plan.streams[0]["retention"] == "limits" && own_dice.chance(600_000)
         {
-            clients.watcher = Some(Watcher::new(own_dice));
+            clients.watcher = Some(Watcher::new(own_dice, &mut server));
         }
         let promises = Promises::default();
         let quota = Quota::draw(Dice::new(!dice.clone().bits())).filter(|_| is_routed);

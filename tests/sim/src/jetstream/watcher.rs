@@ -9,14 +9,17 @@ use jetwake::wire::AckSubject;
 use serde_json::{Value, json};
 
 use super::plan::ORDERS;
+use super::server::Server;
 use crate::dice::Dice;
 
 /// The rule that [`Passage`]s are checked by.
 pub(crate) const RULE: &str =
     "a watch passes over no message that was published after its creation";
 pub(crate) const SUBJECT: &str = "orders.1";
-/// The prefix of the subjects on which it receives. The name of its consumer follows.
-pub(crate) const INBOX: &str = "_INBOX.app.watch.";
+/// The deliver subject of all its consumers. Only a literal subscription counts as interest in it.
+const DELIVERIES: &str = "watch.deliveries";
+/// The prefix of the subjects on which it receives responses. The name of its consumer follows.
+const INBOX: &str = "_INBOX.app.watch.";
 /// The interval at which a request is repeated until it succeeds.
 const RETRY: Duration = Duration::from_millis(300);
 
@@ -52,7 +55,8 @@ pub(crate) struct Watcher {
 }
 
 impl Watcher {
-    pub(crate) const fn new(dice: Dice) -> Self {
+    pub(crate) fn new(dice: Dice, server: &mut Server) -> Self {
+        server.subscribe(Time::ZERO, 0, (DELIVERIES.into(), Bytes::new()), true);
         Self {
             dice,
             consumer: 0,
@@ -102,7 +106,7 @@ impl Watcher {
             self.create_at = Some(now + RETRY);
             let name = format!("w{}", self.consumer);
             let mut config = json!({
-                "name": name, "deliver_subject": format!("{INBOX}{name}"), "filter_subject": SUBJECT,
+                "name": name, "deliver_subject": DELIVERIES, "filter_subject": SUBJECT,
                 "deliver_policy": "new", "ack_policy": "none", "num_replicas": 1, "mem_storage": true,
                 "inactive_threshold": 300_000_000_000_u64,
             });
