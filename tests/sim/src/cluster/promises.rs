@@ -287,9 +287,13 @@ impl Cluster {
                 message.subject == watcher::SUBJECT
                     && publish_number(&message.payload) >= Some(first_publish)
             };
-            let mut passed = sequences.map(Sequence::new).filter(|sequence| has(*sequence));
-            let missed = passed.find(|sequence| stored.get(sequence).is_some_and(is_owed));
-            broken.extend(missed.map(|at| (watcher::RULE, format!("it has missed message {at}"))));
+            // A rescue skips too many sequences to try each.
+            let mut passed = stored
+                .range(Sequence::new(sequences.start)..)
+                .take_while(|(sequence, _)| sequence.get() < sequences.end);
+            let missed = passed.find(|(sequence, message)| has(**sequence) && is_owed(message));
+            let describe = |(at, _)| (watcher::RULE, format!("it has missed message {at}"));
+            broken.extend(missed.map(describe));
         }
         for (name, (group, followed, deliveries)) in &mut promises.consumers {
             while !exempt.contains(group)
