@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 use jetwake::GroupId;
 use jetwake::ledger::{Part, Stage};
 use jetwake::node::health::Checkup;
+use jetwake::node::names::Kind;
 use jetwake_net::Compiled;
 use jetwake_net::text::printable;
 use serde_json::{Value, json};
@@ -23,6 +24,24 @@ use super::process::Process;
 use super::raftz::raftz;
 use super::system::now;
 use super::{AccountLimits, Infos, Peers, Probe, Purpose, Sample};
+
+/// The part of a node that a page needs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Extent {
+    /// The counters and the meta group, which cost the same for any number of streams.
+    Totals,
+    /// Every replica, with these infos.
+    Replicas(Infos),
+}
+
+impl Extent {
+    const fn infos(self) -> Infos {
+        match self {
+            Self::Totals => Infos::Meta,
+            Self::Replicas(infos) => infos,
+        }
+    }
+}
 
 /// Time for the event loop to answer a probe.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -196,17 +215,20 @@ impl Inspector {
         let account = text(options, &["account", "acc"]).unwrap_or(&system).to_owned();
         let infos = if account == system { Infos::Meta } else { Infos::All };
         let group = text(options, &["group"]).map(String::from);
-        self.describe(infos, move |sample| raftz(sample, &account, &system, group.as_deref())).await
+        self.describe(Extent::Replicas(infos), move |sample| {
+            raftz(sample, &account, &system, group.as_deref())
+        })
+        .await
     }
 
     async fn jsz(&self, options: &Value) -> Result<String, String> {
-        let infos = match shows_accounts(options) {
-            false => Infos::Totals,
-            true if is_set(options, &["consumers", "consumer"]) => Infos::All,
-            true => Infos::Streams,
+        let extent = match shows_accounts(options) {
+            false => Extent::Totals,
+            true if is_set(options, &["consumers", "consumer"]) => Extent::Replicas(Infos::All),
+            true => Extent::Replicas(Infos::Streams),
         };
         let (about, options) = (self.about(), options.clone());
-        self.describe(infos, move |sample| sample.jsz(&about, &options)).await
+        self.describe(extent, move |sample| sample.jsz(&about, &options)).await
     }
 
     /// Counts this many bytes in the node's ledger, until the result is dropped.
@@ -230,7 +252,10 @@ impl Inspector {
                 if !about.disabled
                     && text(options, &["account", "stream", "consumer"]).is_some() =>
             {
-                match self.describe(Infos::Meta, move |sample| sample.check(&owned)).await {
+                match self
+                    .describe(Extent::Replicas(Infos::Meta), move |sample| sample.check(&owned))
+                    .await
+                {
                     Ok(Err(failure)) => return Some(Err(failure)),
                     checked => checked.map(|_| json!({ "status": "ok" })),
                 }
@@ -268,7 +293,7 @@ impl Inspector {
         self.process.add_to(&mut page);
         // The rest of the page matters most when the node is stalled.
         if !about.disabled
-            && let totals = self.describe(Infos::Totals, move |it| it.varz(&about))
+            && let totals = self.describe(Extent::Totals, move |it| it.varz(&about))
             && let Ok(Ok(jetstream)) = timeout(2 * PROBE_TIMEOUT, totals).await
         {
             page["jetstream"] = jetstream;
@@ -278,11 +303,12 @@ impl Inspector {
 
     pub(crate) async fn describe<T: Send + 'static>(
         &self,
-        infos: Infos,
+        extent: Extent,
         describe: impl FnOnce(&JetStreamSample) -> T + Send + 'static,
     ) -> Result<T, String> {
-        let turn = if infos > Infos::Meta { Some(self.answers.take_turn().await) } else { None };
-        let mut sample = self.replicas(infos).await?;
+        let turn =
+            if extent.infos() > Infos::Meta { Some(self.answers.take_turn().await) } else { None };
+        let mut sample = self.replicas(extent).await?;
         sample.hides_idle_global = !self.reaches_global_account.load(Ordering::Relaxed);
         // The page is about as large as the sample.
         let reservation = self.reserve(2 * sample.bytes());
@@ -294,7 +320,8 @@ impl Inspector {
     }
 
     /// Samples all replicas. The event loop takes a turn between two steps.
-    async fn replicas(&self, infos: Infos) -> Result<JetStreamSample, String> {
+    async fn replicas(&self, extent: Extent) -> Result<JetStreamSample, String> {
+        let infos = extent.infos();
         let first = self.probe(Purpose::Replicas { from: GroupId(0), infos }).await?;
         if infos > Infos::Meta
             && self.answers.bytes() > first.memory.ledger.limit(Part::Monitoring, Stage::Slow)
@@ -305,7 +332,11 @@ impl Inspector {
             );
         }
         let mut sample = JetStreamSample::default().with_step(first);
-        while let Some(from) = sample.next {
+        let has_meta =
+            |sample: &JetStreamSample| sample.replicas.iter().any(|it| it.kind == Kind::Meta);
+        while let Some(from) = sample.next
+            && !(extent == Extent::Totals && has_meta(&sample))
+        {
             sample = sample.with_step(self.ask(Purpose::Replicas { from, infos }).await?);
         }
         Ok(sample)

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use jetwake::Time;
 use jetwake::command::Role;
 use jetwake::ids::{ByteCount, GroupId, PeerId};
-use jetwake::node::names::{Kind, Named, Names};
+use jetwake::node::names::{Kind, Names};
 use jetwake::node::{Node, health};
 use jetwake::status::{Health, ReplicaTotals, Status};
 use jetwake::wire::{API_LEVEL, GoTime};
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::inspector::failure;
 use super::probe::STEP;
-use super::{About, Infos, Sample};
+use super::{About, Sample};
 
 /// The name of the global account.
 const GLOBAL: &str = "$G";
@@ -139,12 +139,10 @@ impl JetStreamSample {
         node: &Node,
         names: &Names,
         now: Time,
-        (from, infos): (GroupId, Infos),
+        from: GroupId,
         accounts: Vec<String>,
     ) -> Self {
-        // The meta group is configured, and those groups come first.
-        let is_needed = |(_, named): &(_, &Named)| infos > Infos::Totals || !named.assigned;
-        let mut rest = names.groups().skip_while(|(id, _)| *id < from).take_while(is_needed);
+        let mut rest = names.groups().skip_while(|(id, _)| *id < from);
         let replicas = rest.by_ref().take(STEP).filter_map(|(id, named)| {
             let (status, created) = (node.status(id)?, health::created(node, id));
             let (leads, health) = (status.role == Some(Role::Leader), node.health(id, now)?);

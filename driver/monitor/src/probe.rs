@@ -54,8 +54,6 @@ pub enum Purpose {
 /// A choice of groups. Each includes the one before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Infos {
-    /// The meta group, and no other replica is described at all.
-    Totals,
     /// The meta group.
     Meta,
     /// All but the consumers.
@@ -107,7 +105,7 @@ impl Sample {
         }
         if let Purpose::Replicas { from, infos } = purpose {
             let jetstream =
-                JetStreamSample::step(node, names, now, (from, infos), transport.account_names());
+                JetStreamSample::step(node, names, now, from, transport.account_names());
             let shown = jetstream.replicas.iter().filter(|it| match it.kind {
                 Kind::Meta => true,
                 Kind::Consumer => infos == Infos::All,

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::overview::{Overview, Survey};
 use self::report::{Placed, Report};
+use crate::inspector::Extent;
 use crate::inspector::off_thread;
 use crate::{Infos, Inspector, Purpose};
 
@@ -133,7 +134,8 @@ impl Inspector {
             let mut report = report.clone();
             let health = self.probe(Purpose::Health).await?.health;
             report.problems.extend(health.problems.into_iter().chain(health.warnings));
-            self.describe(Infos::All, move |sample| report.with_replicas(sample)).await
+            self.describe(Extent::Replicas(Infos::All), move |sample| report.with_replicas(sample))
+                .await
         };
         complete.await.unwrap_or_else(|why| {
             report.problems.push(why.trim_end().into());
