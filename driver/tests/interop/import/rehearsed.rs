@@ -211,7 +211,10 @@ async fn a_retired_server_is_awaited_only_if_a_stream_needs_it() {
         bed.run(server).await;
     }
     bed.leader(META).await;
-    granted(&bed.client(0).await, &format!("STREAM.DELETE.{only_there}"), &json!({})).await;
+    // Only the stream's server responds to a deletion, and a second one would find no stream.
+    for request in ["INFO", "DELETE"] {
+        granted(&bed.client(0).await, &format!("STREAM.{request}.{only_there}"), &json!({})).await;
+    }
     (0..3).rev().for_each(|server| bed.stop(server));
     swap_cluster(&mut bed, &ports, 2);
     bed.logs(0, "the import waits for the servers").await;
