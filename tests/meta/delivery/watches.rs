@@ -170,11 +170,9 @@ fn a_watch_is_created_although_the_meta_leader_has_just_been_killed() {
 fn the_response_to_a_creation_shows_no_running_server_as_offline() {
     let mut servers = Servers::serving(5);
     servers.wait(SECOND * 2);
-    let slow = servers.meta_follower();
-    servers.with_slow_disk(slow, |servers| {
-        let created = servers.js_create(json!({ "name": "S", "num_replicas": 5 }));
-        let replicas = created["cluster"]["replicas"].as_array().unwrap();
-        assert!(replicas.iter().any(|replica| replica["current"] == false), "{created}");
-        assert!(replicas.iter().all(|replica| replica["offline"].is_null()), "{created}");
-    });
+    servers.delay_meta(servers.meta_follower());
+    let created = servers.js_create(json!({ "name": "S", "num_replicas": 5 }));
+    let replicas = created["cluster"]["replicas"].as_array().unwrap();
+    assert!(replicas.iter().any(|replica| replica["current"] == false), "{created}");
+    assert!(replicas.iter().all(|replica| replica["offline"].is_null()), "{created}");
 }
