@@ -319,7 +319,7 @@ impl Inspector {
         .await
     }
 
-    /// Samples all replicas. The event loop takes a turn between two steps.
+    /// Samples the replicas that the extent needs. The event loop takes a turn between two steps.
     async fn replicas(&self, extent: Extent) -> Result<JetStreamSample, String> {
         let infos = extent.infos();
         let first = self.probe(Purpose::Replicas { from: GroupId(0), infos }).await?;

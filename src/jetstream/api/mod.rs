@@ -8,9 +8,9 @@
 //! * `call` and `request` parse a request, and `rules` decides on a change.
 //! * `review` follows the local groups, and sets their subscriptions. `holds` has the requests for a
 //!   leader that steps down wait for its successor.
-//! * `route` routes requests, and `responder` selects the node that responds. `recent` repeats
-//!   those that a killed leader may have missed. `account`, `streams`
+//! * `route` routes requests, and `responder` selects the node that responds. `account`, `streams`
 //!   and `leaders` serve them. `changes` and `creations` respond to committed changes of the meta group.
+//! * `recent` repeats the creations of watches that a killed meta leader may have missed.
 //! * `meta` is the meta leader's side, in the coordinator. The shard runs the rest.
 
 mod account;

@@ -5,7 +5,8 @@
 //! group, the leader of the first configured stream that has one takes its place.
 //!
 //! A member that knows no leader, or whose leader's connection has closed, keeps the request for half a
-//! second, in case it is elected. After that, the members without a leader take turns: the first one that is running responds, and tells the others.
+//! second, in case it is elected. After that, the members without a leader take turns: the first
+//! one that is running responds, and tells the others.
 //!
 //! The followers can apply a change, and respond to it, before the meta leader's disk has it. The
 //! meta leader therefore reads its assignments only once it has applied all that was committed when
