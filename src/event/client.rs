@@ -133,4 +133,9 @@ pub enum ClientEvent {
     /// The name of the system account, which the infos of replicated streams and consumers then show as
     /// `cluster.traffic_account`.
     TrafficAccount(String),
+    /// Only NATS clients read this node's streams, so what none of them waits for may wait for the next
+    /// record. That is a consumer's plain acks, for at most 5 ms. With
+    /// [`Options::one_way_commits`](crate::Options::one_way_commits), it is also a follower's news of a commit,
+    /// for at most a fiftieth of a heartbeat interval.
+    DeferCommits,
 }

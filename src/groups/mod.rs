@@ -41,6 +41,7 @@ pub(crate) mod meta;
 pub(crate) mod meta_host;
 mod outcomes;
 mod plain;
+pub(crate) mod readers;
 pub(crate) mod recovery;
 mod replica_gc;
 mod resizing;

@@ -52,6 +52,8 @@ pub struct Pace {
     pub(crate) saves_indexes: bool,
     /// See [`Event::CutStreams`](crate::event::Event::CutStreams).
     pub(crate) cuts_streams: bool,
+    /// See [`ClientEvent::DeferCommits`](crate::event::ClientEvent::DeferCommits).
+    pub(crate) defers_commits: bool,
     /// See [`Event::EraseRanges`](crate::event::Event::EraseRanges).
     pub(crate) erases_ranges: bool,
     /// The streams whose index may have pages.

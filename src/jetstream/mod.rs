@@ -167,6 +167,7 @@ impl JetStream {
                 groups.memory.derive_limits(limits);
             }
             ClientEvent::CanHold => groups.out.can_hold = true,
+            ClientEvent::DeferCommits => groups.pace.defers_commits = true,
             ClientEvent::Held(name) => note_held(groups, &name),
             ClientEvent::Limits(new) => {
                 let limits = &mut groups.config.limits;

@@ -63,7 +63,7 @@ pub(super) struct Follower {
     /// The leader's inbox for acks. `owes_ack` is set while an ack is due.
     reply: Option<Subject>,
     pub(super) owes_ack: bool,
-    acknowledged: Index,
+    pub(super) acknowledged: Index,
     pub(super) catchup: Option<ActiveCatchup>,
     /// The estimate with which the next catchup begins; see [`Arrivals::new`].
     round_trip: Option<Duration>,
@@ -681,7 +681,9 @@ impl Raft {
                 return self.acknowledge_unmatched(context);
             }
         });
-        let (index, mark) = (follower.matched.min(self.log.durable()), self.room.ack_mark(context));
+        let index = follower.matched.min(self.log.durable());
+        let patience = self.readers.ack_mark(context).filter(|_| self.assigned);
+        let mark = self.room.ack_mark(context).or(patience);
         if follower.owes_ack
             && let Some(term) = self.log.term(index)
             && let Some(ack) = follower.ack(self.me, Position { index, term }, mark)

@@ -12,6 +12,7 @@ pub(crate) struct Idle {
     term: Term,
     last: Index,
     commit: Index,
+    must_announce: bool,
 }
 
 impl Raft {
@@ -37,7 +38,9 @@ impl Raft {
             _ => return None,
         };
         let recent = context.now.since(contact) < context.timers.heartbeat * 2;
-        let idle = Idle { term: self.term(), last, commit: self.log.commit() };
+        let commit = self.log.commit();
+        let must_announce = self.state.leader().is_some_and(|it| it.must_announce(commit));
+        let idle = Idle { term: self.term(), last, commit, must_announce };
         (recent && subject == expected).then_some(idle)
     }
 }

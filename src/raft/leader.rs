@@ -14,6 +14,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use thiserror::Error;
 
+use super::announcement::{self, Announcement};
 use super::catchup::leader::CatchupSender;
 use super::invariants::holds;
 use super::non_members::{Joining, Leaving};
@@ -64,8 +65,7 @@ pub(super) struct Leader {
     pub(super) last_sent: Time,
     /// The heartbeat intervals that have ended since the last record or sleep.
     pub(super) idle_beats: u8,
-    /// The commit index last sent to the followers.
-    announced: Index,
+    announcement: Announcement,
     /// The peer that is being added.
     pub(super) joining: Option<Joining>,
     /// Whether the last attempt to add a peer was abandoned although that peer had responded. The
@@ -129,10 +129,23 @@ impl Leader {
     }
 
     pub(super) fn deadline(&self) -> Option<(Time, Wake)> {
-        match self.paced_at.filter(|at| *at < self.heartbeat_at) {
+        let beat = self.heartbeat_at.min(self.announcement.deadline().unwrap_or(self.heartbeat_at));
+        match self.paced_at.filter(|at| *at < beat) {
             Some(at) => Some((at, Wake::Catchup)),
-            None => (!self.recipients.is_empty()).then_some((self.heartbeat_at, Wake::Heartbeat)),
+            None => (!self.recipients.is_empty()).then_some((beat, Wake::Heartbeat)),
         }
+    }
+
+    /// Whether the followers must hear of this commit index without waiting for the next record.
+    pub(super) fn must_announce(&self, commit: Index) -> bool {
+        let is_patient = |peer| self.peers.get(peer).is_some_and(|it| it.is_patient);
+        self.announcement
+            .is_due(commit, || self.is_stable() && self.recipients.iter().all(is_patient))
+    }
+
+    /// Whether no peer joins or leaves.
+    const fn is_stable(&self) -> bool {
+        self.joining.is_none() && self.leaving.is_none()
     }
 
     /// The catchups that wait for their link, with the time at which it has room.
@@ -170,7 +183,7 @@ impl Leader {
         let (first_index, last) = (self.first_index, log.last().index);
         let own = log.term(first_index).is_none_or(|first| first == term);
         holds!(own, "record {first_index} starts term {term}, but has {:?}", log.term(first_index));
-        let (announced, commit) = (self.announced, log.commit());
+        let (announced, commit) = (self.announcement.sent, log.commit());
         holds!(announced <= commit, "announced commit {announced} exceeds commit index {commit}");
         for (peer, progress) in &self.peers {
             let (matched, from) = (progress.matched, progress.counts_from);
@@ -203,7 +216,7 @@ impl Leader {
     }
 
     fn send(&mut self, out: &mut Outbox, view: &View<'_>, reply: Option<Subject>, payload: Bytes) {
-        self.announced = view.log.commit();
+        self.announcement.sent = view.log.commit();
         if !self.recipients.is_empty() {
             out.push(Command::Send {
                 to: Destination::Peers(self.recipients.clone()),
@@ -236,11 +249,12 @@ impl Raft {
             paced_at: None,
             beats: [first_index; 2],
             last_sent: context.now,
-            announced: self.log.commit(),
+            announcement: Announcement::new(self.log.commit()),
             recipients: self.membership.others().clone(),
             ..Leader::default()
         });
         self.rounds.reset();
+        self.keeps_proposals = false;
         for subject in self.subjects.forwarded() {
             context.out.subscribe(self.group, subject.clone());
         }
@@ -337,8 +351,8 @@ impl Raft {
         };
         match leader.waiting.is_empty() {
             _ if self.rounds.wanted() => true,
-            true => leader.announced < self.log.commit(),
-            false => leader.may_send(&self.log, limits),
+            true => leader.must_announce(self.log.commit()),
+            false => !self.keeps_proposals && leader.may_send(&self.log, limits),
         }
     }
 
@@ -346,7 +360,8 @@ impl Raft {
     /// a round for waiting reads. The node calls this after handling its events, so that one append
     /// entry carries all their proposals.
     pub fn flush(&mut self, context: &mut Context<'_>) {
-        while self.state.leader().is_some_and(|it| it.may_send(&self.log, context.limits))
+        while !self.keeps_proposals
+            && self.state.leader().is_some_and(|it| it.may_send(&self.log, context.limits))
             && self.send_waiting(context)
         {}
         let State::Leader(leader) = &mut self.state else {
@@ -357,10 +372,9 @@ impl Raft {
         };
         if self.rounds.wanted() {
             self.send_heartbeat(context);
-        } else if leader.announced < self.log.commit() && leader.waiting.is_empty() {
+        } else if leader.must_announce(self.log.commit()) && leader.waiting.is_empty() {
             // A peer that joins or leaves proves its progress by responding to this heartbeat.
-            let stable = leader.joining.is_none() && leader.leaving.is_none();
-            match stable && context.pace.options.one_way_commits {
+            match leader.is_stable() && context.pace.options.one_way_commits {
                 true => leader.send(context.out, view!(self), None, view!(self).heartbeat()),
                 false => self.send_heartbeat(context),
             }
@@ -423,10 +437,12 @@ impl Raft {
             }
         }
         let State::Leader(leader) = &mut self.state else { return };
+        leader.announcement.deadline_reached(context.now);
         if context.now < leader.heartbeat_at {
             return;
         }
         leader.heartbeat_at = next_beat(context);
+        self.keeps_proposals = false;
         let lost = context.timers.lost_quorum;
         let members = self.membership.current();
         if !leader.quorum_reachable(members, self.me, context.now, lost)
@@ -492,6 +508,7 @@ impl Raft {
         });
         if response.success {
             progress.has_lost_votes = false;
+            progress.is_patient = announcement::is_patient(reply.as_ref());
             progress.disk_full = super::room::is_marked(reply.as_ref());
         }
         if let (false, Some(inbox)) = (response.success, reply) {
@@ -516,9 +533,13 @@ impl Raft {
         let own_term = response.term == self.terms.current();
         inject_bug!(context.limits, OldTermCommitted, own_term = true);
         if own_term {
+            let may_defer = progress.is_patient && index > progress.matched;
             progress.matched = progress.matched.max(index);
             if index >= progress.counts_from {
                 progress.round = progress.round.max(round);
+            }
+            if may_defer {
+                leader.announcement.defer(context);
             }
             self.rounds.end_if(|round| leader.confirms(view!(self), round));
             self.advance_commit(context.now);

@@ -13,12 +13,13 @@
 //!
 //! * Roles: `election`, `first_election`, `leader`, `follower`, `forward`, `reads`.
 //! * Liveness: `failover`, `sleep`.
-//! * Replication: `catchup`, `apply`, `compaction`, `install`, `loaded`.
+//! * Replication: `catchup`, `announcement`, `apply`, `compaction`, `install`, `loaded`.
 //! * Members: `member_changes`, `quorum`, `non_members`, `removed_replicas`.
 //! * Startup and failures: `startup`, `recovering`, `replay`, `sole_recovery`, `corruption`,
 //!   `mandate`, `sightings`, `room`, `fail_stop`, `drop_reason`.
 //! * Inspection: `status`, `health`, `idle`, `awaited`, `invariants`.
 
+mod announcement;
 mod apply;
 mod apply_progress;
 mod awaited;
@@ -100,6 +101,7 @@ use startup::Startup;
 use term::Terms;
 use view::{Env, View, lend, view};
 
+pub(crate) use announcement::Readers;
 pub use awaited::{Awaited, AwaitedCommand};
 pub use catchup::follower::{Cancelled, Catchup, Gap};
 pub(crate) use failover::forget_deserted_leader;
@@ -149,6 +151,8 @@ pub struct Raft {
     leader_seen: Time,
     /// Whether the last leader has named a successor, which does not serve yet and is not overdue.
     pub(crate) expects_successor: bool,
+    /// Whether a leader sends no queued proposal, until this is cleared or its next heartbeat is due.
+    pub(crate) keeps_proposals: bool,
     /// The pending loads for the state machine and for other members.
     loads: Loads,
     /// The rounds that confirm linearizable reads.
@@ -183,6 +187,7 @@ pub struct Raft {
     /// The snapshot to which the store was catching up before this start. The log has reached it.
     pub(crate) store_target: Index,
     room: room::Room,
+    readers: Readers,
     sleep: Option<sleep::Sleep>,
     state: State,
     /// A copy of `Limits::canary`, for methods that take no limits.
@@ -315,6 +320,7 @@ impl Raft {
             applies: ApplyProgress::default(),
             leader_seen: Time::ZERO,
             expects_successor: false,
+            keeps_proposals: false,
             loads: Loads::default(),
             rounds: Rounds::default(),
             questions: replica_reads::Questions::default(),
@@ -333,6 +339,7 @@ impl Raft {
             corrupt_through: None,
             store_target: Index::ZERO,
             room: room::Room::default(),
+            readers: Readers::default(),
             sleep: None,
             state: State::Startup(Startup::default()),
             #[cfg(feature = "canaries")]

@@ -35,6 +35,8 @@ pub(crate) struct Progress {
     pub(super) is_jetwake: bool,
     /// Whether the follower's last ack said that its disk is nearly full.
     pub(super) disk_full: bool,
+    /// Whether its last ack said that it can [wait for commits](super::announcement).
+    pub(super) is_patient: bool,
     /// Whether the follower has asked for terms since its last acknowledgement.
     pub(super) has_lost_votes: bool,
 }

@@ -68,7 +68,7 @@ struct Delete {
 }
 
 /// The time at which to decide again on a request for the info of a stream or consumer, if the stream
-/// has yet to apply removals or publishes from before its arrival.
+/// has yet to apply removals or publishes from before its arrival, or the consumer has kept back steps.
 pub(super) fn awaits_stream(
     groups: &Groups,
     parts: &mut Parts,
@@ -90,7 +90,10 @@ pub(super) fn awaits_stream(
         .is_some_and(|(time, _)| time > wall.as_timestamp());
     let due = if of_consumer.is_none() && !parts.retention.is_settled(groups, id, arrived) {
         until
-    } else if expiring.any() || stream_with_publishes(group).is_some() && !has_later {
+    } else if expiring.any()
+        || stream_with_publishes(group).is_some() && !has_later
+        || parts.delivery.hides_steps(groups, id, since)
+    {
         until.min(groups.now + CHECK_INTERVAL)
     } else {
         return None;

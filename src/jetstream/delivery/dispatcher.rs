@@ -22,6 +22,7 @@ use super::held::Held;
 use super::inboxes::Inboxes;
 use super::keys::{Admission, Keys, MAX_STEPS};
 use super::letters::Letters;
+use super::lull::Lull;
 use super::outgoing::{Outgoing, delivered_header};
 use super::pacing::Pacing;
 use super::pulls::{Backlog, Pulls, REPLICA_WAIT};
@@ -117,6 +118,7 @@ pub(super) struct Dispatcher {
     pub(super) push: Option<Push>,
     pub(super) acks: Acks,
     pub(super) held: Held,
+    pub(super) lull: Lull,
     pub(super) letters: Letters,
     pub(super) reservations: Reservations,
     pub(super) rewind: Rewind,
@@ -187,6 +189,7 @@ impl Dispatcher {
             push: None,
             acks: Acks::default(),
             held: Held::default(),
+            lull: Lull::default(),
             letters: Letters::default(),
             reservations: Reservations::inherit(consumer),
             rewind: Rewind::default(),
@@ -279,12 +282,14 @@ impl Dispatcher {
         };
         self.release_queues(turn, stop);
         self.limit_held(turn);
+        self.lull.review(turn, reserves, self.reservations.steps().chain(self.outgoing.steps()));
         self.count_backlog(turn);
         let deadlines = [
             self.announcer.run(turn),
             resume,
             next_letters,
             self.held.until,
+            self.lull.deadline(),
             self.release_at,
             self.pulls.deadline().filter(|_| turn.is_connected()),
             self.acks.deadline(),

@@ -7,7 +7,8 @@
 // `dispatcher` decides what to send next. `requests` takes the messages of clients, `pulls` and
 // `push` hold the recipients, `reader` the messages, `acks` the unacknowledged ones, and `outgoing`
 // those that wait for a commit. `capture` paces deliveries into another stream. `keys` orders
-// messages by key, and `letters` sends dead letters. `reservations` saves a waiting client one commit.
+// messages by key, and `letters` sends dead letters. `reservations` saves a waiting client one commit,
+// and `lull` another.
 mod acks;
 mod announcer;
 mod capture;
@@ -17,6 +18,7 @@ mod held;
 mod inboxes;
 mod keys;
 mod letters;
+mod lull;
 mod outgoing;
 mod pacing;
 mod pulls;
@@ -57,6 +59,7 @@ use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
 use crate::groups::invariants::check_sum;
 use crate::groups::journal::Bookmark;
+use crate::groups::readers::await_commits;
 use crate::groups::stream::stream_with_publishes;
 use crate::groups::succession::Stage;
 use crate::groups::timers::Timers;
@@ -302,6 +305,12 @@ impl Delivery {
         counted
     }
 
+    /// Whether a consumer's info would lack a step that was kept back at this time.
+    pub(super) fn hides_steps(&self, groups: &Groups, id: GroupId, at: Time) -> bool {
+        let own = self.dispatchers.get(&id).zip(groups.consumer(id));
+        own.is_some_and(|(dispatcher, consumer)| dispatcher.lull.hides_steps(consumer, at))
+    }
+
     /// Takes the consumers that are due. For each, [`run`](Self::run) its dispatcher,
     /// [`perform`](Self::perform) the tasks, and [`schedule`](Self::schedule) it.
     pub(super) fn take_due(&mut self, groups: &mut Groups, link: &mut Link) -> SortedSet<GroupId> {
@@ -316,6 +325,7 @@ impl Delivery {
                 let source = groups.group_at(id).and_then(Group::source);
                 watch.wake(source.map(|it| it.index), &mut self.due);
                 watch.show(source.into_iter().flat_map(Source::previews), &mut self.due);
+                await_commits(groups, id);
             }
             self.follow_claims(groups, id);
             self.collect_reads(groups, link, id);
@@ -340,6 +350,9 @@ impl Delivery {
         id: GroupId,
     ) -> Vec<Task> {
         self.review_consumer(groups, link, transfers, id);
+        if let Some(stream) = self.dispatchers.get(&id).and_then(|it| it.stream) {
+            await_commits(groups, stream);
+        }
         let tasks = self.take_turn(groups, link, id, &mut Dispatcher::run);
         self.due.extend(self.shared.reads.pass_turn(Supply::of(&groups.pace, &groups.out), id));
         tasks.unwrap_or_default()

@@ -119,6 +119,11 @@ impl Outgoing {
         }
     }
 
+    /// The steps that the messages wait for, from the last message on.
+    pub(super) fn steps(&self) -> impl Iterator<Item = u64> {
+        self.queue.iter().rev().map(|queued| queued.step)
+    }
+
     /// The inboxes that are owed a delivery or a status message.
     pub(super) fn inboxes(&self) -> impl Iterator<Item = &Bytes> {
         self.queue.iter().filter_map(|Queued { to, message, .. }| {

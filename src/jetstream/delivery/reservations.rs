@@ -92,6 +92,11 @@ impl Reservations {
         !self.own.is_empty()
     }
 
+    /// The steps of this leader's reservations, from the last one on.
+    pub(super) fn steps(&self) -> impl Iterator<Item = u64> {
+        self.own.iter().rev().filter_map(|own| own.step)
+    }
+
     /// The first sequence that an earlier leader has reserved.
     pub(super) fn first_inherited(&self) -> Option<Sequence> {
         self.inherited.first().map(|it| it.sequence)

@@ -29,6 +29,7 @@ use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
 use crate::groups::invariants::check_sum;
+use crate::groups::readers::await_commits;
 use crate::groups::stream::stream_with_publishes;
 use crate::groups::view::View;
 use crate::ids::{GroupId, Index, LoadId, Sequence};
@@ -321,6 +322,7 @@ impl Gets {
         }
         let linearizable = !direct || config.is_some_and(StreamConfig::is_linearizable);
         inject_bug!(groups.config.limits, GetWithoutReadIndex, linearizable = false);
+        await_commits(groups, id);
         let required = groups.group_at(id).map(|group| (group.readable_after(), group.applied()));
         match required.filter(|(required, applied)| required > applied) {
             _ if linearizable => {

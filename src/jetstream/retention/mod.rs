@@ -36,6 +36,7 @@ use crate::cluster::configs::filters;
 use crate::groups::Groups;
 use crate::groups::group::StateMachine;
 use crate::groups::journal::{Bookmark, Entry};
+use crate::groups::readers::await_commits;
 use crate::ids::{GroupId, Index, Sequence};
 use crate::sorted::{SortedMap, SortedSet};
 use crate::stream::index::Filters;
@@ -245,6 +246,11 @@ impl Retention {
 
     fn step(&mut self, groups: &mut Groups, sourcing: &Sourcing, id: GroupId) {
         let Retention { streams, barriers, confirming, .. } = self;
+        // The stream's leader removes what its own replicas of the consumers have applied.
+        if groups.group_at(id).is_some_and(|it| it.leading.is_some()) {
+            let stepped = streams.get(&id).into_iter().flat_map(|it| &it.releasing);
+            stepped.for_each(|consumer| await_commits(groups, *consumer));
+        }
         let Some((retained, key)) = streams.get_mut(&id).zip(groups.assigned.stream_of(id)) else {
             return;
         };

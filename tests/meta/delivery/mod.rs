@@ -2,6 +2,7 @@
 //! what it then receives.
 
 mod acks;
+mod deferred;
 mod failures;
 mod keys;
 mod letters;

@@ -5,10 +5,10 @@ use jetwake::time::Duration;
 
 use super::Client;
 
-const FSYNC: Duration = Duration::from_millis(10);
+pub(super) const FSYNC: Duration = Duration::from_millis(10);
 
 /// A client whose consumer has the stream's leader, and a pull with the inbox `in.a`.
-fn waiting(config: &str, pull: &str) -> Client {
+pub(super) fn waiting(config: &str, pull: &str) -> Client {
     let mut client = Client::new();
     client.script(&format!("wait 3000 \n consumer {config}"));
     let (leader, servers) = (client.leader(), &mut client.servers);
@@ -25,12 +25,12 @@ fn waiting(config: &str, pull: &str) -> Client {
 
 impl Client {
     /// Publishes without waiting for the response.
-    fn post(&mut self, subject: &str, header: &str, payload: &str) {
+    pub(super) fn post(&mut self, subject: &str, header: &str, payload: &str) {
         self.servers.client_send(subject, "", header, payload);
     }
 
     /// The fsyncs in a row until something arrives, and what that is.
-    fn await_delivery(&mut self) -> (u32, String) {
+    pub(super) fn await_delivery(&mut self) -> (u32, String) {
         let arrives = |fsyncs| {
             self.servers.wait(FSYNC);
             Some((fsyncs, self.take().join(", "))).filter(|(_, arrived)| !arrived.is_empty())

@@ -219,6 +219,7 @@ impl Cluster {
                 self.log(machine, None, |_| Kind::Reported("connects to the NATS server".into()));
                 if can_hold {
                     self.deliver(machine, Event::Client(ClientEvent::CanHold));
+                    self.deliver(machine, Event::Client(ClientEvent::DeferCommits));
                 }
                 self.deliver(
                     machine,

@@ -1,0 +1,89 @@
+//! Decides when a leader tells its followers of a commit that no further record follows.
+//!
+//! A client that waits for each response would cost every follower two messages for each record. A
+//! follower without a waiting reader therefore marks its acks as *patient*. While all followers are, the
+//! leader leaves the commit index to its next record, or announces it after a short delay. A follower that
+//! gets a reader repeats its ack without the mark.
+//!
+//! Only the time at which followers apply a record depends on this.
+
+use super::{Context, Raft, State};
+use crate::ids::Index;
+use crate::subject::Subject;
+use crate::time::Time;
+
+/// The reply subject of a patient ack. Nobody sends to it, and earlier releases ignore it.
+const PATIENT: &str = "$NRG.LATER";
+/// The longest delay of an announcement is a heartbeat interval divided by this.
+const DELAYS_PER_HEARTBEAT: u32 = 50;
+
+/// Whether an ack with this reply subject is patient.
+pub(super) fn is_patient(reply: Option<&Subject>) -> bool {
+    reply.is_some_and(|reply| reply.as_bytes() == PATIENT.as_bytes())
+}
+
+/// The leader's side.
+#[derive(Debug, Default)]
+pub(super) struct Announcement {
+    /// The commit index last sent to the followers.
+    pub(super) sent: Index,
+    /// The time until which a later one may wait. A record does not reset it, so that a busy group seldom
+    /// changes its timer.
+    deferred_until: Option<Time>,
+}
+
+impl Announcement {
+    pub(super) const fn new(sent: Index) -> Self {
+        Self { sent, deferred_until: None }
+    }
+
+    /// Notes a patient ack of a new record.
+    pub(super) fn defer(&mut self, context: &Context<'_>) {
+        let delay = context.timers.heartbeat / DELAYS_PER_HEARTBEAT;
+        self.deferred_until.get_or_insert(context.now + delay);
+    }
+
+    pub(super) const fn deadline(&self) -> Option<Time> {
+        self.deferred_until
+    }
+
+    pub(super) fn deadline_reached(&mut self, now: Time) {
+        self.deferred_until.take_if(|until| *until <= now);
+    }
+
+    /// Whether the leader must announce this commit index now.
+    pub(super) fn is_due(&self, commit: Index, all_are_patient: impl FnOnce() -> bool) -> bool {
+        self.sent < commit && !(self.deferred_until.is_some() && all_are_patient())
+    }
+}
+
+/// A follower's side: the readers that wait until it applies records.
+#[derive(Debug, Default)]
+pub(crate) struct Readers {
+    /// The time until which more of them are expected.
+    until: Time,
+}
+
+impl Readers {
+    /// The reply subject for this member's acks.
+    pub(super) fn ack_mark(&self, context: &Context<'_>) -> Option<Subject> {
+        let may_wait = context.pace.defers_commits && context.pace.options.one_way_commits;
+        (may_wait && self.until <= context.now).then(|| Subject::from_static(PATIENT))
+    }
+
+    /// Whether [`arrive`](Self::arrive) would change anything.
+    pub(crate) fn are_unexpected(raft: &Raft, now: Time) -> bool {
+        matches!(raft.state, State::Follower(_)) && raft.readers.until <= now
+    }
+
+    /// Notes a reader. For a heartbeat interval, the follower asks for each commit at once.
+    pub(crate) fn arrive(raft: &mut Raft, context: &mut Context<'_>) {
+        raft.readers.until = context.now + context.timers.heartbeat;
+        if let State::Follower(follower) = &mut raft.state
+            && raft.log.commit() < follower.acknowledged
+        {
+            follower.owes_ack = true;
+            raft.acknowledge(context);
+        }
+    }
+}
