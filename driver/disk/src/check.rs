@@ -109,7 +109,7 @@ pub fn check_encrypted(
     let copy = salvage.map(|to| {
         let segments = data_dir::begin_copy(to)?;
         copy_key = DataKey::unlock(to, encryption)?;
-        let volume = Arc::new(Directory(segments, copy_key.as_ref().map(DataKey::cipher)));
+        let volume = Arc::new(Directory::new(segments, copy_key.as_ref().map(DataKey::cipher)));
         Engine::start(volume.clone(), Sizes::of(volume.space()), &[], Outputs::discarded())
     });
     let mut reader = Reader::new(volume, state.seed);
@@ -147,7 +147,7 @@ impl Inspection {
     pub(crate) fn of(dir: &Path, encryption: Option<&Encryption>) -> Result<Self, DiskError> {
         let key = DataKey::unlock(dir, encryption)?;
         let cipher = key.as_ref().map(DataKey::cipher);
-        let volume = Arc::new(ReadOnly(Directory(dir.join(SEGMENTS), cipher)));
+        let volume = Arc::new(ReadOnly(Directory::new(dir.join(SEGMENTS), cipher)));
         let restored = Restored::read(&*volume)?;
         match restored.lost_index(&*volume) {
             Some(_) => Err(DiskError::IndexLost { folder: volume.path().to_owned() }),

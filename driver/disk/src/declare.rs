@@ -30,7 +30,7 @@ pub fn declare_restore(
     let encrypted = data_dir::format(dir)?.is_some_and(Format::is_encrypted);
     let Inspection { key, volume, .. } = Inspection::of(dir, encryption.filter(|_| encrypted))?;
     locked.set_format(key.as_ref())?;
-    let volume = Arc::new(Directory(locked.segments()?, volume.cipher()));
+    let volume = Arc::new(Directory::new(locked.segments()?, volume.cipher()));
     let sizes = Sizes::of(volume.space());
     let mut engine = Engine::start(volume, sizes, &[], Outputs::discarded())?;
     let replicas = engine.declare_restore(declaration).map_err(into_error)?;

@@ -207,6 +207,11 @@ impl Engine {
         self.writer.staged()
     }
 
+    /// Whether the next commit has an fsync.
+    pub(crate) fn awaits_fsync(&self) -> bool {
+        !self.waiting.unsynced.is_empty() || !self.waiting.syncs.is_empty()
+    }
+
     /// Performs a disk command. Writes are reported by the next [`commit`](Self::commit).
     pub(crate) fn execute(&mut self, command: Command) {
         if self.out.bypass.as_ref().is_none_or(|bypass| bypass.claim(&command)) {
@@ -628,11 +633,23 @@ impl Engine {
 
     /// Takes the results of chores, and does a step of the work that they have prepared.
     pub(crate) fn work(&mut self) {
+        self.reclaim();
+        self.take_results();
+    }
+
+    /// The part of [`work`](Self::work) that moves no data.
+    pub(crate) fn take_results(&mut self) {
         if self.failed.is_none() {
             self.writer.parity.resume_writing();
         }
-        self.reclaim();
         self.advance_index();
+    }
+
+    /// Makes the moved data durable, so that the next commit need not.
+    pub(crate) fn sync_moves(&mut self) {
+        if self.writer.staged() >= SMALL_BYTES {
+            self.sync();
+        }
     }
 
     /// Does the periodic work. Call it a few times a second.

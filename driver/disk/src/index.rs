@@ -48,7 +48,7 @@ pub(crate) fn write(
     copy.extend(Seed(0).sum(&copy).to_le_bytes());
     let replace = |name, copies: &[&[u8]]| {
         let file = volume.create(TEMPORARY)?;
-        file.write(0, copies)?;
+        volume.slices().write(&*file, copies)?;
         file.sync()?;
         volume.rename(TEMPORARY, name)
     };

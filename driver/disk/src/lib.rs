@@ -44,6 +44,7 @@ mod gaps;
 mod generations;
 mod index;
 mod keys;
+mod lone_commit;
 mod memory_lane;
 mod outage;
 mod pages;
@@ -62,24 +63,25 @@ mod simulated;
 #[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub mod simulation;
+mod slices;
 mod state;
 mod unclaimed;
 mod volume;
 mod watermark;
 mod worker;
+mod write_thread;
 mod writer;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use jetwake::bytes::Bytes;
-use jetwake::command::{Command, PageOperation, StoreChange};
+use jetwake::command::{Command, PageOperation};
 use jetwake::event::{Event, Failure, Opened};
 use jetwake::ids::{GroupId, GroupName};
-use tokio::time::Instant;
 
 use self::chore::{Chores, Task};
 use self::data_dir::DataDir;
@@ -95,11 +97,15 @@ use self::keys::DataKey;
 #[doc(hidden)]
 pub use self::keys::check_key;
 pub use self::keys::{Encryption, KeySources};
+#[doc(hidden)]
+pub use self::lone_commit::LoneCommit;
+use self::lone_commit::{Chooser, Turn};
 use self::memory_lane::{MemoryLane, MemoryStorage};
 use self::read_pool::ReadPool;
-use self::reader::Job;
+use self::reader::{Job, log_failed_deletion};
 use self::volume::{Directory, Volume};
-use self::worker::{Queue, Worker};
+use self::worker::Worker;
+use self::write_thread::SharedEngine;
 
 /// The `tracing` target of this crate, under the name that log filters already use.
 const LOG: &str = "jetwake_driver::disk";
@@ -107,14 +113,6 @@ const LOG: &str = "jetwake_driver::disk";
 /// Maximum segments that the write thread keeps open between reads, and so do all other threads together.
 #[doc(hidden)]
 pub const MAX_OPEN_TABLES: usize = 256;
-
-/// The interval of the engine's periodic work.
-const TICK: Duration = Duration::from_millis(250);
-/// Staged bytes after which the engine commits, even if more commands are queued.
-const COMMIT_BYTES: u64 = 8 << 20;
-/// Maximum commands between two commits. Each completed read can trigger another, which would
-/// otherwise delay the fsync indefinitely.
-const COMMIT_COMMANDS: usize = 4096;
 
 /// The callback through which the disk threads report events.
 type Report = Arc<dyn Fn(Event) + Send + Sync>;
@@ -228,6 +226,8 @@ pub struct Disk {
     chores: Worker<Task>,
     readers: Vec<Worker<()>>,
     housekeeper: Worker<Job>,
+    freer: Worker<PathBuf>,
+    engine: Arc<SharedEngine>,
     bypass: Arc<Bypass>,
     /// See [`separate_memory`](Self::separate_memory).
     memory: Option<(MemoryLane, MemoryStorage)>,
@@ -238,8 +238,9 @@ pub struct Disk {
     store_fsyncs: FsyncHook,
     /// Whether the caller has called `end_turn`.
     has_turns: bool,
-    /// Whether it has queued an urgent command since; `None` if it has queued none at all.
-    is_urgent: Option<bool>,
+    /// The commands that it has queued since, if any.
+    turn: Option<Turn>,
+    chooser: Chooser,
     /// The threads share it, so that it stays locked while they run.
     _dir: Arc<DataDir>,
 }
@@ -332,7 +333,8 @@ impl Disk {
         let key = DataKey::unlock(dir.path(), encryption)?;
         owner.map_or(Ok(()), |owner| dir.claim(owner.name))?;
         let segments = dir.segments()?;
-        let volume = |cipher| -> Arc<dyn Volume> { Arc::new(Directory(segments.clone(), cipher)) };
+        let volume =
+            |cipher| -> Arc<dyn Volume> { Arc::new(Directory::new(segments.clone(), cipher)) };
         #[cfg(feature = "format-2")]
         if data_dir::is_legacy(dir.path())? {
             compat::convert(&dir, &volume(None), groups)?;
@@ -358,7 +360,7 @@ impl Disk {
             log_fsyncs: log_fsyncs.clone(),
             store_fsyncs: store_fsyncs.clone(),
         };
-        let sizes = Sizes::of(volume.space());
+        let (sizes, slices) = (Sizes::of(volume.space()), volume.slices());
         let alone = owner.is_some_and(|owner| owner.alone);
         let mut engine = Engine::start_as(volume, sizes, groups, out, alone)?;
         unclaimed::warn(dir.path(), engine.state(), groups);
@@ -368,12 +370,14 @@ impl Disk {
         let (mut reader, completed) = (engine.new_reader(), report.clone());
         let assistants: Vec<_> = (0..read_pool::THREADS).map(|_| reader.assistant()).collect();
         let dir = Arc::new(dir);
-        let (lock, chores_lock, housekeeper_lock) = (dir.clone(), dir.clone(), dir.clone());
+        let [lock, chores_lock, housekeeper_lock, freer_lock] = [(); 4].map(|()| dir.clone());
         // If a thread fails to start, the writer must end first, because the others wait for it.
-        let (housekeeper, mut readers, chores, writer);
+        let (freer, housekeeper, mut readers, chores, writer);
         readers = Vec::new();
+        let shared = Arc::new(SharedEngine::new(slices.clone()));
+        let of_writer = shared.clone();
         writer = Worker::start("disk-write", channel(), move |queue| {
-            run(engine, &queue);
+            of_writer.run(engine, queue);
             drop(lock);
         })?;
         let bell = writer.bell();
@@ -383,6 +387,15 @@ impl Disk {
                 bell.ring();
             }
             drop(chores_lock);
+        })?;
+        let unused = channel();
+        reader.unused = Some(unused.0.clone());
+        freer = Worker::start("disk-free", unused, move |unused| {
+            unused
+                .commands
+                .iter()
+                .for_each(|path| log_failed_deletion(&path, slices.remove(&path)));
+            drop(freer_lock);
         })?;
         housekeeper = Worker::start("disk-housekeep", jobs, move |jobs| {
             jobs.commands.iter().filter_map(|job| reader.perform(job)).for_each(&*completed);
@@ -394,20 +407,22 @@ impl Disk {
                 pool.work(|job| assistant.attempt(job), &*report);
             })?);
         }
-        let (has_turns, is_urgent) = (false, None);
         let disk = Self {
             writer,
             chores,
             readers,
             housekeeper,
+            freer,
+            engine: shared,
             bypass,
             memory: None,
             generations: None,
             report,
             log_fsyncs,
             store_fsyncs,
-            has_turns,
-            is_urgent,
+            has_turns: false,
+            turn: None,
+            chooser: Chooser::default(),
             _dir: dir,
         };
         Ok((disk, opened))
@@ -470,7 +485,7 @@ impl Disk {
         if !self.has_turns {
             return self.perform(command);
         }
-        self.is_urgent = self.is_urgent.max(Some(is_urgent(&command)));
+        self.turn.get_or_insert_default().add(&command);
         self.queue(command)
     }
 
@@ -478,11 +493,24 @@ impl Disk {
     #[doc(hidden)]
     pub fn end_turn(&mut self) {
         self.has_turns = true;
-        match self.is_urgent.take() {
-            Some(true) => self.writer.wake(),
-            Some(false) => self.writer.wake_if_idle(),
+        match self.turn.take() {
+            Some(turn) if turn.is_urgent => {
+                self.engine.note_call();
+                self.writer.wake();
+            }
+            Some(_) => self.writer.wake_if_idle(),
             None => {}
         }
+    }
+
+    /// Takes this turn's commands, if the caller would complete them sooner than the write thread. Call it
+    /// after every turn, and say whether that has handled requests of clients.
+    #[doc(hidden)]
+    pub fn take_lone_commit(&mut self, has_requests: bool) -> Option<LoneCommit> {
+        self.chooser.choose(&self.engine, self.turn.as_ref(), has_requests).then(|| {
+            self.turn = None;
+            LoneCommit::new(self.engine.clone(), self.writer.bell())
+        })
     }
 
     fn queue(&self, command: Command) -> Option<Command> {
@@ -546,6 +574,7 @@ impl Disk {
             || self.chores.has_ended()
             || self.readers.iter().any(Worker::has_ended)
             || self.housekeeper.has_ended()
+            || self.freer.has_ended()
             || self.generations.as_ref().is_some_and(Worker::has_ended)
             || self.memory.as_ref().is_some_and(|(_, storage)| storage.worker.has_ended())
     }
@@ -562,6 +591,7 @@ impl Disk {
             has_finished &= reader.finish_within(left(has_finished));
         }
         has_finished &= self.housekeeper.finish_within(left(has_finished));
+        has_finished &= self.freer.finish_within(left(has_finished));
         self.generations.as_mut().is_none_or(|it| it.finish_within(left(has_finished)))
             && has_finished
     }
@@ -570,57 +600,6 @@ impl Disk {
     pub fn close(self) {
         drop(self);
     }
-}
-
-/// Whether the node may wait for a command. It does not for a few applied messages, which are
-/// durable in the log.
-fn is_urgent(command: &Command) -> bool {
-    let Command::Store { change, .. } = command else {
-        return !matches!(
-            command,
-            Command::Page {
-                operation: PageOperation::Write { .. } | PageOperation::Read { .. },
-                ..
-            }
-        );
-    };
-    match change {
-        StoreChange::Messages { block, .. } => block.len() as u64 >= engine::SMALL_BYTES,
-        StoreChange::Exchange(exchange) => exchange.block.len() as u64 >= engine::SMALL_BYTES,
-        StoreChange::Mark => false,
-        _ => true,
-    }
-}
-
-/// Performs the queued commands until the queue's sender is dropped.
-fn run(mut engine: Engine, queue: &Queue<Command>) {
-    let mut next_tick = Instant::now() + TICK;
-    loop {
-        match queue.next(if engine.has_work() { Instant::now() } else { next_tick }) {
-            Ok(first) => {
-                for command in
-                    [first].into_iter().chain(queue.commands.try_iter()).take(COMMIT_COMMANDS)
-                {
-                    engine.execute(command);
-                    if engine.staged() >= COMMIT_BYTES {
-                        break;
-                    }
-                }
-            }
-            Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => break,
-        }
-        engine.commit();
-        engine.work();
-        if Instant::now() >= next_tick {
-            engine.tick();
-            engine.index_new_groups();
-            engine.verify();
-            next_tick = Instant::now() + TICK;
-        }
-    }
-    // The engine has logged a failure, and reported the commands that it affects.
-    let _ = engine.close();
 }
 
 #[cfg(test)]

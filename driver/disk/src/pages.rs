@@ -383,7 +383,7 @@ mod tests {
         for (folder, cipher, is_writable) in
             [("", None, true), ("", cipher, true), ("no", None, false)]
         {
-            let volume = Arc::new(Directory(dir.path().join(folder), cipher));
+            let volume = Arc::new(Directory::new(dir.path().join(folder), cipher));
             let (mut pages, mut random, mut most) = (Pages::new(volume.clone()), Random::new(1), 0);
             let mut model: [SortedMap<u64, Bytes>; 2] = Default::default();
             let mut saved = model.clone().map(|pages| (Bytes::new(), pages));

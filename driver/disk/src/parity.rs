@@ -220,6 +220,7 @@ impl<'a> Parity<'a> {
         let mut closed = Vec::new();
         let mut is_complete = true;
         for number in self.layout.stripes_before(length) {
+            self.volume.slices().yield_core();
             let stored = self.closed(number)?;
             is_complete &= stored.is_some();
             closed.push(match stored {

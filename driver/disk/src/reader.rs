@@ -4,7 +4,7 @@
 //! [pool](crate::read_pool) orders them, so that a segment outlives every read that was planned for it.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -128,6 +128,12 @@ pub(crate) enum Job {
     Report(Box<Event>),
 }
 
+pub(crate) fn log_failed_deletion(path: &Path, deleted: io::Result<()>) {
+    if let Err(error) = unless_missing(deleted) {
+        tracing::error!(target: LOG, "{}: cannot delete the file; the next start tries again: {error}", path.display());
+    }
+}
+
 pub(crate) struct Reader {
     volume: Arc<dyn Volume>,
     cipher: Option<Cipher>,
@@ -143,6 +149,8 @@ pub(crate) struct Reader {
     /// Whether it writes restored sectors again. Only the reader that overwrites erased messages
     /// may, or a restored sector could bring one back.
     pub(crate) rewrites: bool,
+    /// Takes the unused segments whose space is freed in [slices](crate::slices).
+    pub(crate) unused: Option<Sender<PathBuf>>,
 }
 
 impl Reader {
@@ -157,6 +165,7 @@ impl Reader {
             unreadable: SortedSet::new(),
             corrupt: None,
             rewrites: false,
+            unused: None,
         }
     }
 
@@ -204,6 +213,7 @@ impl Reader {
             }
             Job::Verify(Verification { id, group, sources, describe, kind, .. }) => {
                 return sources.iter().find_map(|(number, source)| {
+                    self.volume.slices().yield_core();
                     match self.read(source, &|| describe(&group, *number)) {
                         Err(Failure::Damaged(damage)) => {
                             Some(Event::Corrupt { group: id, damaged: kind(damage) })
@@ -230,10 +240,8 @@ impl Reader {
             Job::Report(event) => return Some(*event),
             Job::Overwrite(job) => self.overwrite(job),
             Job::Delete { segment, shred } => {
-                if let Err(error) = self.delete(segment, shred) {
-                    let path = self.path(segment);
-                    tracing::error!(target: LOG, "{}: cannot delete the file; the next start tries again: {error}", path.display());
-                }
+                let deleted = self.delete(segment, shred);
+                log_failed_deletion(&self.path(segment), deleted);
             }
         }
         None
@@ -495,6 +503,7 @@ impl Reader {
 
     /// Like [`stored`](Self::stored), if the bytes are written and have the right checksum.
     pub(crate) fn intact(&mut self, extent: Extent) -> Option<Bytes> {
+        self.volume.slices().yield_core();
         let stored = self.stored(&Source { extent, staged: None }).ok()?;
         self.verify(extent, stored.clone()).and(Some(stored))
     }
@@ -549,15 +558,16 @@ impl Reader {
     fn delete(&mut self, segment: u32, shred: u64) -> io::Result<()> {
         self.forget(segment);
         let name = segment::name(segment);
-        let delete = || {
-            Parity::open(&*self.volume, segment, self.seed)?.delete(shred > 0)?;
-            if shred > 0 {
-                let file = self.volume.open(&name)?;
-                write_zeros(&*file, 0, shred)?;
-                file.sync()?;
-            }
-            self.volume.remove(&name)
-        };
-        unless_missing(delete()).map(drop)
+        Parity::open(&*self.volume, segment, self.seed)?.delete(shred > 0)?;
+        if shred > 0 {
+            let file = self.volume.open(&name)?;
+            write_zeros(&*file, 0, shred)?;
+            file.sync()?;
+        }
+        let later = self.unused.as_ref().filter(|_| self.volume.slices().are_needed());
+        match later.map(|it| it.send(self.path(segment))) {
+            Some(Ok(())) => Ok(()),
+            _ => self.volume.remove(&name),
+        }
     }
 }

@@ -12,6 +12,7 @@ use crate::codec::Cipher;
 use crate::data_dir::sync_dir;
 use crate::failure::{is_full, is_out_of_descriptors, unless_corrupt};
 use crate::files::private_file;
+use crate::slices::Slices;
 use crate::{LOG, MAX_OPEN_TABLES, outage};
 
 /// The unit in which the operating system caches a file, in bytes.
@@ -53,6 +54,10 @@ pub(crate) trait Volume: Send + Sync {
     /// Waits before a failed read is repeated.
     fn pause(&self) {
         std::thread::sleep(outage::PAUSE);
+    }
+    /// Paces the background work on this volume.
+    fn slices(&self) -> Slices {
+        Slices::default()
     }
     /// Whether writes have no effect.
     fn is_read_only(&self) -> bool {
@@ -153,8 +158,12 @@ pub(crate) fn await_descriptor<T>(
     operation()
 }
 
-/// The directory of the segments in a data directory, and its cipher.
-pub(crate) struct Directory(pub(crate) PathBuf, pub(crate) Option<Cipher>);
+/// The directory of the segments in a data directory.
+pub(crate) struct Directory {
+    path: PathBuf,
+    cipher: Option<Cipher>,
+    slices: Slices,
+}
 
 /// An open file of a [`Directory`].
 struct Handle {
@@ -163,8 +172,12 @@ struct Handle {
 }
 
 impl Directory {
+    pub(crate) fn new(path: PathBuf, cipher: Option<Cipher>) -> Self {
+        Self { path, cipher, slices: Slices::default() }
+    }
+
     fn handle(&self, file: fs::File) -> Box<dyn File> {
-        Box::new(Handle { file, dir: self.0.clone() })
+        Box::new(Handle { file, dir: self.path.clone() })
     }
 }
 
@@ -176,7 +189,7 @@ impl Volume for Directory {
     }
 
     fn path(&self) -> &Path {
-        &self.0
+        &self.path
     }
 
     fn list(&self) -> io::Result<Vec<(String, u64)>> {
@@ -189,37 +202,37 @@ impl Volume for Directory {
                 Err(error) => Err(io::Error::new(error.kind(), format!("{name}: {error}"))),
             }
         };
-        fs::read_dir(&self.0)?.map(describe).collect()
+        fs::read_dir(&self.path)?.map(describe).collect()
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn File>> {
-        let open = || fs::File::options().read(true).write(true).open(self.0.join(name));
-        Ok(self.handle(await_descriptor(&self.0, open)?))
+        let open = || fs::File::options().read(true).write(true).open(self.path.join(name));
+        Ok(self.handle(await_descriptor(&self.path, open)?))
     }
 
     fn open_to_read(&self, name: &str) -> io::Result<Box<dyn File>> {
-        Ok(self.handle(fs::File::open(self.0.join(name))?))
+        Ok(self.handle(fs::File::open(self.path.join(name))?))
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn File>> {
-        let create = || private_file().read(true).truncate(true).open(self.0.join(name));
-        Ok(self.handle(await_descriptor(&self.0, create)?))
+        let create = || private_file().read(true).truncate(true).open(self.path.join(name));
+        Ok(self.handle(await_descriptor(&self.path, create)?))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.0.join(from), self.0.join(to))
+        fs::rename(self.path.join(from), self.path.join(to))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.0.join(name))
+        fs::remove_file(self.path.join(name))
     }
 
     fn sync(&self) -> io::Result<()> {
-        await_descriptor(&self.0, || sync_dir(&self.0))
+        await_descriptor(&self.path, || sync_dir(&self.path))
     }
 
     fn space(&self) -> Option<Space> {
-        Space::of(&self.0)
+        Space::of(&self.path)
     }
 
     fn random(&self) -> u64 {
@@ -229,7 +242,11 @@ impl Volume for Directory {
     }
 
     fn cipher(&self) -> Option<Cipher> {
-        self.1.clone()
+        self.cipher.clone()
+    }
+
+    fn slices(&self) -> Slices {
+        self.slices.clone()
     }
 }
 
@@ -305,7 +322,7 @@ mod tests {
             (Errno::NOSPC, None),
             (Errno::DQUOT, None),
         ] {
-            let file = Directory(dir.path().into(), None).create("file").unwrap();
+            let file = Directory::new(dir.path().into(), None).create("file").unwrap();
             let allocated = complete_allocation(&*file, 5000, Err(error.into()));
             assert_eq!(allocated.and_then(|()| file.length()).ok(), length, "{error}");
         }

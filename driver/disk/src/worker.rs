@@ -31,6 +31,11 @@ pub(crate) struct Worker<T> {
 /// The thread's end of the queue.
 pub(crate) struct Queue<T> {
     pub(crate) commands: Receiver<T>,
+    pub(crate) sleeper: Sleeper,
+}
+
+/// Lets the thread sleep until its sender wakes it.
+pub(crate) struct Sleeper {
     is_idle: Arc<AtomicBool>,
     has_rung: Arc<AtomicBool>,
 }
@@ -51,13 +56,24 @@ impl Bell {
 impl<T> Queue<T> {
     /// Waits for the next command.
     pub(crate) fn next(&self, deadline: Instant) -> Result<T, RecvTimeoutError> {
+        self.sleeper.wait(deadline, || self.commands.try_recv())
+    }
+}
+
+impl Sleeper {
+    /// Waits until `receive`, which looks into the thread's queue, has a result.
+    pub(crate) fn wait<T>(
+        &self,
+        deadline: Instant,
+        receive: impl Fn() -> Result<T, TryRecvError>,
+    ) -> Result<T, RecvTimeoutError> {
         let idle_from = Instant::now() + LINGER;
         let result = loop {
             let now = Instant::now();
             self.is_idle.store(now >= idle_from, Ordering::Relaxed);
             // Pairs with the fence in `wake_if_idle`: one of the two threads sees the other's write.
             fence(Ordering::SeqCst);
-            match self.commands.try_recv() {
+            match receive() {
                 Ok(command) => break Ok(command),
                 Err(TryRecvError::Disconnected) => break Err(RecvTimeoutError::Disconnected),
                 Err(TryRecvError::Empty)
@@ -81,7 +97,8 @@ impl<T: Send + 'static> Worker<T> {
         work: impl FnOnce(Queue<T>) + Send + 'static,
     ) -> Result<Self, DiskError> {
         let (is_idle, has_rung) = <(Arc<AtomicBool>, Arc<AtomicBool>)>::default();
-        let queue = Queue { commands, is_idle: is_idle.clone(), has_rung: has_rung.clone() };
+        let sleeper = Sleeper { is_idle: is_idle.clone(), has_rung: has_rung.clone() };
+        let queue = Queue { commands, sleeper };
         let thread = std::thread::Builder::new().name(name.into()).spawn(move || work(queue));
         let thread = thread.map_err(|error| DiskError::io(Path::new(name), error))?;
         Ok(Self { queue: Some(sender), thread: Some(thread), is_idle, has_rung })

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep};
 use crate::config::Config;
 use crate::error::ServeError;
 use crate::link::Link;
+use crate::node_threads::{self, Errands};
 use crate::reload::{enabled, system_account};
 use crate::routes_only::RoutesOnly;
 use crate::server::spawn;
@@ -73,15 +74,15 @@ struct Thread {
 }
 
 impl Thread {
-    /// Runs a future on a new thread, and waits until that has sent the outcome of its start.
-    async fn start<T: Send + 'static, F: Future<Output = ()>>(
+    /// Calls `spawn`, and waits until its thread has sent the outcome of its start.
+    async fn start<T>(
         name: &'static str,
         reports: Reports,
-        run: impl FnOnce(Started<T>, oneshot::Receiver<()>) -> F + Send + 'static,
+        spawn: impl FnOnce(Guard, Started<T>, oneshot::Receiver<()>) -> Result<(), ServeError>,
     ) -> Result<(Self, T), ServeError> {
         let ((stop, stopped), (runs, ended)) = (oneshot::channel(), oneshot::channel::<()>());
         let (started, start) = oneshot::channel();
-        spawn(name, (reports, runs), move || run(started, stopped))?;
+        spawn((reports, runs), started, stopped)?;
         let thread = Self { stop, ended };
         match start.await.unwrap_or_else(|_| Err(ServeError::setting(name, "its thread ended"))) {
             Ok(parts) => Ok((thread, parts)),
@@ -98,6 +99,8 @@ impl Thread {
     }
 }
 
+/// A thread drops this at its end.
+type Guard = (Reports, oneshot::Sender<()>);
 type Started<T> = oneshot::Sender<Result<T, ServeError>>;
 
 impl Backend {
@@ -120,7 +123,9 @@ impl Backend {
             Self::start_node(shared, parts, config.system_account_name().into(), reports).await
         } else if config.is_clustered() {
             let config = config.clone();
-            let run = move |started, stop| RoutesOnly::run(config, started, stop);
+            let run = move |guard, started, stop| {
+                spawn("peers", guard, move || RoutesOnly::run(config, started, stop)).map(drop)
+            };
             let (thread, (routes_only, routes)) = Thread::start("peers", reports, run).await?;
             let (routes_only, routes) = (Some(routes_only), Some(routes));
             Ok(Self { routes_only, routes, thread: Some(thread), ..Self::default() })
@@ -142,6 +147,7 @@ impl Backend {
                 system_account(identity),
                 enabled(identity.accounts.clone()),
                 ClientEvent::CanHold,
+                ClientEvent::DeferCommits,
                 ClientEvent::TrafficAccount(traffic_account),
             ];
             state.settings.splice(
@@ -152,10 +158,11 @@ impl Backend {
         });
         let (inspector, shared, own) =
             (parts.monitor.inspector(), Arc::clone(shared), reports.clone());
-        let run = move |started, stop| async move {
-            if let Err(error) = shared.guests.admit_during(parts.run(started, stop)).await {
-                own.fail(error);
-            }
+        let run = move |guard, started, stop| {
+            node_threads::spawn("node", guard, move |errands| async move {
+                let node = parts.run(errands, started, stop);
+                shared.guests.admit_during(node).await.unwrap_or_else(|error| own.fail(error));
+            })
         };
         let (thread, (reloader, routes)) = Thread::start("node", reports, run).await?;
         let limit = Instant::now() + READY_TIMEOUT;
@@ -210,6 +217,7 @@ impl NodeParts {
     /// Runs the node until `stop` completes. Returns a failure after its start.
     async fn run(
         self,
+        errands: Option<Errands>,
         started: Started<(Reloader, Option<Routes>)>,
         mut stop: oneshot::Receiver<()>,
     ) -> Result<(), ServeError> {
@@ -231,7 +239,10 @@ impl NodeParts {
             _ = &mut stop => return Ok(()),
         };
         match server {
-            Ok(server) => {
+            Ok(mut server) => {
+                if let Some(errands) = errands {
+                    server.commit_with(move |commit| errands.commit(commit));
+                }
                 let _ = started.send(Ok((server.reloader(), routes)));
                 server.run(async { _ = stop.await }).await?;
             }

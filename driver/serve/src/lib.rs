@@ -31,6 +31,7 @@ mod link;
 mod listeners;
 mod login;
 mod monitoring;
+mod node_threads;
 mod refusals;
 mod reload;
 mod routes_only;

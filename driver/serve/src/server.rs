@@ -11,7 +11,7 @@ use jetwake_net::randomness;
 use jetwake_router::{ConnectionId, Identity, Router};
 use jetwake_tokio::monitor::Monitor;
 use jetwake_tokio::open_files;
-use tokio::runtime::Handle;
+use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
@@ -57,21 +57,29 @@ pub(crate) fn spawn<F: Future<Output = ()>>(
     guard: impl Send + 'static,
     future: impl FnOnce() -> F + Send + 'static,
 ) -> Result<Handle, ServeError> {
-    // A busy publisher must not delay the readiness of other sockets for long.
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().event_interval(15).build();
-    let runtime = runtime.map_err(ServeError::io("start a runtime"))?;
+    let runtime = new_runtime()?;
     let handle = runtime.handle().clone();
     let run = move || {
         runtime.block_on(future());
         runtime.shutdown_background();
         drop(guard);
     };
-    std::thread::Builder::new()
-        .name(name.into())
-        .spawn(run)
-        .map(|_| handle)
-        .map_err(ServeError::io("start a thread"))
+    start_thread(name, run).map(|()| handle)
+}
+
+pub(crate) fn new_runtime() -> Result<Runtime, ServeError> {
+    // A busy publisher must not delay the readiness of other sockets for long.
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().event_interval(15).build();
+    runtime.map_err(ServeError::io("start a runtime"))
+}
+
+pub(crate) fn start_thread(
+    name: &str,
+    run: impl FnOnce() + Send + 'static,
+) -> Result<(), ServeError> {
+    let started = std::thread::Builder::new().name(name.into()).spawn(run);
+    started.map(drop).map_err(ServeError::io("start a thread"))
 }
 
 /// Maximum sockets of clients, including those that are being refused or closed.

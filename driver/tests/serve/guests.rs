@@ -38,16 +38,21 @@ impl Publisher {
 
     /// The number of times that the clients' own threads wake during 400 publishes, after 200 others.
     fn wake_ups(&mut self, servers: &Servers) -> u64 {
+        self.increase(servers, "clients", ("status", "voluntary_ctxt_switches:"))
+    }
+
+    /// The same for any counter of the threads with a name: its file in `/proc`, and its key.
+    fn increase(&mut self, servers: &Servers, name: &str, (file, key): (&str, &str)) -> u64 {
         let count = || -> u64 {
             let tasks = fs::read_dir(format!("/proc/{}/task", servers.process(0).child.id()));
-            let statuses =
-                tasks.unwrap().flat_map(|it| fs::read_to_string(it.unwrap().path().join("status")));
-            let switches = |status: String| {
-                let line =
-                    status.lines().find_map(|it| it.strip_prefix("voluntary_ctxt_switches:"));
-                line.unwrap().trim().parse::<u64>().unwrap()
+            let of_thread = |task: fs::DirEntry| {
+                let read = |file| fs::read_to_string(task.path().join(file)).ok();
+                read("comm").filter(|it| it.starts_with(name))?;
+                let text = read(file)?;
+                let line = text.lines().find_map(|it| it.strip_prefix(key));
+                Some(line.unwrap().trim().parse::<u64>().unwrap())
             };
-            statuses.filter(|it| it.starts_with("Name:\tclients")).map(switches).sum()
+            tasks.unwrap().flatten().filter_map(of_thread).sum()
         };
         self.publish(200, 10);
         let before = count();
@@ -84,4 +89,23 @@ async fn a_waiting_client_wakes_only_the_node_and_keeps_its_connection_whenever_
             client.stream.read_to_end(&mut Vec::new()).unwrap();
         });
     }
+}
+
+/// The data directory is in memory, so that its fsyncs are fast on any machine.
+#[tokio::test]
+async fn the_nodes_thread_writes_the_commits_of_a_waiting_client() {
+    let (mut servers, memory) = (Servers::new(), tempfile::tempdir_in("/dev/shm").unwrap());
+    std::os::unix::fs::symlink(memory.path(), servers.dir(0)).unwrap();
+    servers.start(0, "", &["-js"]).await;
+    let stream: Box<dyn Stream> = Box::new(dial(&servers.address(0)));
+    let mut client = Publisher { stream: BufReader::new(stream), published: 0 };
+    write!(client.stream.get_mut(), "CONNECT {{\"verbose\":false}}\r\nSUB inbox 1\r\n").unwrap();
+    client.request("$JS.API.STREAM.CREATE.S", r#"{"name":"S"}"#);
+    let bytes = client.increase(&servers, "node", ("io", "wchar:"));
+    assert!(bytes > 200 * 4096, "most of 400 commits write a page of parity, but found {bytes}");
+
+    servers.kill(0);
+    servers.start(0, "", &["-js"]).await;
+    let info = servers.client(0).await.request("$JS.API.STREAM.INFO.S", "".into()).await.unwrap();
+    assert_contains(info.payload.escape_ascii(), "messages\\\":600,");
 }

@@ -10,6 +10,7 @@
 //! I/O happen between turns or on other threads.
 
 mod log;
+pub(crate) mod lone_commits;
 mod monitoring;
 mod peers;
 mod requests;
@@ -38,11 +39,12 @@ use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use self::lone_commits::{Committer, Traffic};
 use self::requests::{OpenRequests, Publish};
 use self::throttle::LogThrottle;
 use crate::LOG;
 use crate::clock::Clock;
-use crate::disk::Disk;
+use crate::disk::{Disk, LoneCommit};
 use crate::embed::Hub;
 use crate::monitor::Monitor;
 use crate::text::printable;
@@ -141,6 +143,12 @@ pub trait Storage {
     /// submit its batch here.
     fn turn_ends(&mut self) {}
 
+    /// Takes this turn's commands, if the event loop would complete them sooner on its own thread.
+    #[doc(hidden)]
+    fn take_lone_commit(&mut self, _has_requests: bool) -> Option<LoneCommit> {
+        None
+    }
+
     /// Whether the storage has failed and will complete no more commands. If so, the loop ends with
     /// [`RuntimeError::Disk`].
     fn has_ended(&self) -> bool {
@@ -218,6 +226,8 @@ pub struct Runtime<S> {
     /// The groups in memory, whose frequent snapshots are routine.
     in_memory: BTreeSet<GroupId>,
     pub(crate) monitor: Option<Monitor>,
+    pub(crate) committer: Option<Committer>,
+    traffic: Traffic,
     /// The reason for which the node must stop.
     conflict: Option<String>,
     /// When the node last logged that it has reached a storage limit.
@@ -274,6 +284,8 @@ impl<S: Storage> Runtime<S> {
             throttle: LogThrottle::default(),
             in_memory: BTreeSet::new(),
             monitor: None,
+            committer: None,
+            traffic: Traffic::default(),
             conflict: None,
             storage_limit_logged: None,
             reported: Holdings::default(),
@@ -378,6 +390,7 @@ impl<S: Storage> Runtime<S> {
                 batches.push(batch);
             }
             self.turn(&mut events, &mut batches);
+            self.submit_turn().await;
             // Under load the select above never reaches the probes.
             if let Some(probe) = probe.or_else(|| self.monitor.as_mut()?.probes.try_recv().ok()) {
                 self.answer_probe(probe);
@@ -430,11 +443,13 @@ impl<S: Storage> Runtime<S> {
         while let Some(events) = self.transport.client_events(self.node.client_backlog()) {
             // The process may have been paused since the turn began, and its lease have ended.
             let now = self.clock.now();
+            self.traffic.has_requests = true;
             self.monitor.iter_mut().for_each(|it| it.commits.received(now, &events));
             events.into_iter().for_each(|event| self.handle(now, Event::Client(event)));
         }
         while let Some(events) = self.transport.account_events(|it| self.node.account_backlog(it)) {
             let now = self.clock.now();
+            self.traffic.has_requests = true;
             events.into_iter().for_each(|event| self.handle(now, Event::Client(event)));
         }
         let now = self.clock.now();
@@ -445,8 +460,20 @@ impl<S: Storage> Runtime<S> {
         if self.node.deadline().is_some_and(|(when, _)| when <= now) {
             self.handle(now, Event::DeadlineReached);
         }
-        self.perform(now);
+        self.perform_commands(now);
         self.follow_formation(now);
+    }
+
+    /// Has the storage begin the commands of a turn.
+    async fn submit_turn(&mut self) {
+        let traffic = std::mem::take(&mut self.traffic);
+        if let Some(committer) = &self.committer
+            && let Some(commit) = self.storage.take_lone_commit(traffic.has_requests)
+        {
+            committer.perform(commit, traffic).await;
+        } else {
+            self.storage.turn_ends();
+        }
     }
 
     fn handle_disk_event(&mut self, now: Time, event: Event) {
@@ -536,9 +563,18 @@ impl<S: Storage> Runtime<S> {
     }
 
     fn perform(&mut self, now: Time) {
+        self.perform_commands(now);
+        self.storage.turn_ends();
+    }
+
+    fn perform_commands(&mut self, now: Time) {
         self.report_memory(now);
         let mut first_send = true;
         while let Some(command) = self.next_command(now) {
+            self.traffic.has_output |= matches!(
+                command,
+                Command::Send { .. } | Command::Answer { .. } | Command::Client(_)
+            );
             match command {
                 Command::Send { to, subject, reply, payload } => {
                     // Clients wait for their acks, and no request waits for the commit's announcement.
@@ -625,7 +661,6 @@ impl<S: Storage> Runtime<S> {
             self.storage_limit_logged = Some(now);
             tracing::warn!(target: LOG, "{}", health::storage_problem(limit));
         }
-        self.storage.turn_ends();
     }
 
     /// Updates the names and the statistics for a command that opens or closes a group.

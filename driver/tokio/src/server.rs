@@ -39,10 +39,11 @@ use tokio::sync::{mpsc, oneshot};
 use self::backend::Backend;
 use crate::client::META_GROUP;
 use crate::clock::Clock;
-use crate::disk::{Disk, DiskError, Owner};
+use crate::disk::{Disk, DiskError, LoneCommit, Owner};
 use crate::embed::{Hub, JetStreamHandle, StreamHandle};
 use crate::memory_budget::{MemoryBudget, PROCESS_BYTES};
 use crate::monitor::{About, Monitor};
+use crate::runtime::lone_commits::Committer;
 use crate::runtime::{Observer, Runtime, RuntimeError, Storage};
 use crate::settings::{ServerConfig, Settings};
 use crate::trace_file::TraceFile;
@@ -186,6 +187,14 @@ impl Server {
     /// Returns a handle that applies new settings while the server runs.
     pub fn reloader(&self) -> Reloader {
         self.0.reloader.clone()
+    }
+
+    /// Has the event loop pass small commits to `committer`, and then return `Pending`. The loop's
+    /// thread should perform each before it polls the loop again. If that takes long, another thread must
+    /// poll the loop.
+    #[doc(hidden)]
+    pub fn commit_with(&mut self, committer: impl Fn(LoneCommit) + Send + Sync + 'static) {
+        self.0.runtime.committer = Some(Committer(Box::new(committer)));
     }
 
     /// Returns a function that reports to the running node whether a peer supports binary stream

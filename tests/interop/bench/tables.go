@@ -38,7 +38,10 @@ var profiles = []profile{
 		{"put-32", 0.15, withAlways},
 		{"object", 0.25, withAlways},
 		{"latency", 0.4, withAlways},
+		{"after-bulk", 0.5, withoutAlways},
+		{"publish-64", 0.3, withAlways},
 		{"worker", 0.3, withAlways},
+		{"workers-16", 0.4, withoutAlways},
 		{"delivery", 0.2, withAlways},
 		{"core", 0.25, withoutAlways}}},
 	{"A cloud disk: an fsync of 2 ms, and a round trip of 1 ms", 2 * time.Millisecond, time.Millisecond, []part{

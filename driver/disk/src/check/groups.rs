@@ -141,7 +141,7 @@ pub fn discard(dir: &Path, name: &str, encryption: Option<&Encryption>) -> Resul
         return Err(refusal(dir, name, why));
     }
     locked.set_format(key.as_ref())?;
-    let volume = Arc::new(Directory(locked.segments()?, volume.cipher()));
+    let volume = Arc::new(Directory::new(locked.segments()?, volume.cipher()));
     let sizes = Sizes::of(volume.space());
     let mut engine = Engine::start(volume, sizes, &[], Outputs::discarded())?;
     engine.erase(name);

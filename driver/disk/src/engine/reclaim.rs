@@ -85,6 +85,7 @@ impl Engine {
         let survey = Survey {
             state: self.state.clone(),
             sizes: self.sizes,
+            slices: self.volume.slices(),
             segments: self.writer.segments.clone(),
             newest: self.writer.written().segment,
             is_full: self.room.full,
@@ -113,6 +114,7 @@ impl Engine {
                 self.writer.end_segment();
             }
             (self.reclaim.selection, self.reclaim.queue) = (selection, queue.into());
+            self.reclaim.written = self.writer.total() + self.writer.staged();
             self.reclaim.due |= is_partial;
             self.plan_overwrites(&overwrite);
         }
@@ -218,7 +220,7 @@ impl Engine {
         let moved = position(self) - start;
         self.reclaim.written = position(self) - behind.saturating_sub(moved);
         if self.reclaim.queue.is_empty() {
-            (self.reclaim.queue, self.reclaim.written) = (Backlog::default(), position(self));
+            self.reclaim.queue = Backlog::default();
         }
     }
 

@@ -11,6 +11,7 @@ use super::Sizes;
 use super::compaction::Footprint;
 use crate::blocks::{Block, Run};
 use crate::segment::{Extent, Position};
+use crate::slices::Slices;
 use crate::state::{Group, State};
 
 /// The ticks between two surveys of a small state.
@@ -19,6 +20,7 @@ const TICKS_PER_SURVEY: u64 = 2;
 const ITEMS_PER_TICK: u64 = 100_000;
 /// The items that a group counts as, because its visits miss the processor's cache.
 const ITEMS_PER_GROUP: u64 = 8;
+const ITEMS_PER_SLICE: u64 = 2048;
 /// The maximum number of segments that one survey selects for each kind of work.
 const MAX_SELECTED: usize = 32;
 /// More than the bytes of changes that moving a record or a chunk writes. A segment of moved data
@@ -67,6 +69,7 @@ impl Selection {
 pub(super) struct Survey {
     pub(super) state: State,
     pub(super) sizes: Sizes,
+    pub(super) slices: Slices,
     /// The length of each segment.
     pub(super) segments: SortedMap<u32, u64>,
     /// The segment that is being written.
@@ -175,6 +178,13 @@ impl Survey {
         }
     }
 
+    fn count_item(&self, items: &mut u64) {
+        *items += 1;
+        if items.is_multiple_of(ITEMS_PER_SLICE) {
+            self.slices.yield_core();
+        }
+    }
+
     fn count_live(&self, used: &mut Used, plan: &mut Plan) {
         let (footprints, mut items, mut gaps) = (&mut plan.footprints, 0, 0);
         for (number, group) in &self.state.groups {
@@ -184,7 +194,7 @@ impl Survey {
                 let bytes = u64::from(extent.stored()) + RECORD_COST;
                 used.entry(extent.segment).or_default().bytes += bytes;
                 footprint.log += if matches!(item, Item::Record(_)) { bytes } else { 0 };
-                items += 1;
+                self.count_item(&mut items);
             });
             let shared = group.log.iter().filter(|record| record.shared);
             let mut shared: Vec<_> = shared.map(|record| record.data.position()).collect();
@@ -218,7 +228,7 @@ impl Survey {
                 data.unmeasured += if block.is_measured(messages) { 0 } else { live };
                 data.neighbours += u64::from(small.is_some() && small == small_before);
                 small_before = small;
-                items += 1;
+                self.count_item(&mut items);
                 gaps += block.live.len() as u64 - 1;
             }
         }

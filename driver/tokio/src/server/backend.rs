@@ -5,7 +5,7 @@ use jetwake::{Command, Event};
 use tokio::sync::mpsc;
 
 use crate::LOG;
-use crate::disk::Disk;
+use crate::disk::{Disk, LoneCommit};
 use crate::runtime::Storage;
 
 /// The time for which a server that stops waits for its disk.
@@ -44,6 +44,10 @@ impl<S: Storage> Storage for Backend<S> {
                 std::iter::from_fn(|| disk.poll()).for_each(|event| drop(events.send(event)));
             }
         }
+    }
+
+    fn take_lone_commit(&mut self, has_requests: bool) -> Option<LoneCommit> {
+        if let Self::Disk(disk) = self { disk.take_lone_commit(has_requests) } else { None }
     }
 
     fn has_ended(&self) -> bool {
