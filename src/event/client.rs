@@ -136,6 +136,6 @@ pub enum ClientEvent {
     /// Only NATS clients read this node's streams, so what none of them waits for may wait for the next
     /// record. That is a consumer's plain acks, for at most 5 ms. With
     /// [`Options::one_way_commits`](crate::Options::one_way_commits), it is also a follower's news of a commit,
-    /// for at most a fiftieth of a heartbeat interval.
+    /// for at most 1/200 of a heartbeat interval.
     DeferCommits,
 }

@@ -9,13 +9,14 @@
 
 use super::{Context, Raft, State};
 use crate::ids::Index;
+use crate::limits::Timers;
 use crate::subject::Subject;
 use crate::time::Time;
 
 /// The reply subject of a patient ack. Nobody sends to it, and earlier releases ignore it.
 const PATIENT: &str = "$NRG.LATER";
 /// The longest delay of an announcement is a heartbeat interval divided by this.
-const DELAYS_PER_HEARTBEAT: u32 = 50;
+const DELAYS_PER_HEARTBEAT: u32 = 200;
 
 /// Whether an ack with this reply subject is patient.
 pub(super) fn is_patient(reply: Option<&Subject>) -> bool {
@@ -62,24 +63,38 @@ impl Announcement {
 pub(crate) struct Readers {
     /// The time until which more of them are expected.
     until: Time,
+    /// The last record with a patient ack.
+    deferred: Index,
 }
 
 impl Readers {
-    /// The reply subject for this member's acks.
-    pub(super) fn ack_mark(&self, context: &Context<'_>) -> Option<Subject> {
+    /// The reply subject for this member's ack of a record.
+    pub(super) fn ack_mark(&mut self, context: &Context<'_>, index: Index) -> Option<Subject> {
         let may_wait = context.pace.defers_commits && context.pace.options.one_way_commits;
-        (may_wait && self.until <= context.now).then(|| Subject::from_static(PATIENT))
+        (may_wait && self.until <= context.now).then(|| {
+            self.deferred = index;
+            Subject::from_static(PATIENT)
+        })
     }
 
-    /// Whether [`arrive`](Self::arrive) would change anything.
-    pub(crate) fn are_unexpected(raft: &Raft, now: Time) -> bool {
-        matches!(raft.state, State::Follower(_)) && raft.readers.until <= now
+    /// Whether a leader that was lost a moment ago may have kept a commit from this member. A reader then
+    /// waits for the next leader, or it would miss a message whose publisher has its ack.
+    pub(crate) fn may_miss_commit(raft: &Raft, now: Time, timers: &Timers) -> bool {
+        raft.log.commit() < raft.readers.deferred.min(raft.log.last().index)
+            && now.since(raft.leader_seen) < 2 * timers.election_max
+    }
+
+    /// Whether a reader must call [`arrive`](Self::arrive).
+    pub(crate) fn are_unexpected(raft: &Raft, now: Time, timers: &Timers) -> bool {
+        matches!(raft.state, State::Follower(_)) && raft.readers.until <= now + timers.heartbeat / 2
     }
 
     /// Notes a reader. For a heartbeat interval, the follower asks for each commit at once.
     pub(crate) fn arrive(raft: &mut Raft, context: &mut Context<'_>) {
+        let was_patient = raft.readers.until <= context.now;
         raft.readers.until = context.now + context.timers.heartbeat;
         if let State::Follower(follower) = &mut raft.state
+            && was_patient
             && raft.log.commit() < follower.acknowledged
         {
             follower.owes_ack = true;

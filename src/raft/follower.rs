@@ -682,7 +682,7 @@ impl Raft {
             }
         });
         let index = follower.matched.min(self.log.durable());
-        let patience = self.readers.ack_mark(context).filter(|_| self.assigned);
+        let patience = self.assigned.then(|| self.readers.ack_mark(context, index)).flatten();
         let mark = self.room.ack_mark(context).or(patience);
         if follower.owes_ack
             && let Some(term) = self.log.term(index)

@@ -103,6 +103,7 @@ use self::lone_commit::{Chooser, Turn};
 use self::memory_lane::{MemoryLane, MemoryStorage};
 use self::read_pool::ReadPool;
 use self::reader::{Job, log_failed_deletion};
+use self::slices::Freer;
 use self::volume::{Directory, Volume};
 use self::worker::Worker;
 use self::write_thread::SharedEngine;
@@ -391,10 +392,13 @@ impl Disk {
         let unused = channel();
         reader.unused = Some(unused.0.clone());
         freer = Worker::start("disk-free", unused, move |unused| {
-            unused
-                .commands
-                .iter()
-                .for_each(|path| log_failed_deletion(&path, slices.remove(&path)));
+            let mut freer = Freer::new(slices);
+            for first in &unused.commands {
+                freer.begin();
+                for path in [first].into_iter().chain(unused.commands.try_iter()) {
+                    log_failed_deletion(&path, freer.remove(&path));
+                }
+            }
             drop(freer_lock);
         })?;
         housekeeper = Worker::start("disk-housekeep", jobs, move |jobs| {

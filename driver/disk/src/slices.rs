@@ -18,25 +18,43 @@ use crate::volume::{File, await_descriptor};
 const EXPECTED: Duration = Duration::from_millis(20);
 /// The pause after a slice that has occupied the disk.
 const PAUSE: Duration = Duration::from_millis(2);
-/// The bytes that one slice writes, and those that one frees.
+/// The bytes that one slice writes, and those that one frees at least.
 const WRITE_BYTES: usize = 128 << 10;
 const FREE_BYTES: u64 = 1 << 20;
 
-/// The time of the last small commit. By default there has been none, and no work is divided.
+/// Follows the commits. By default there has been none, and no work is divided.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Slices(Arc<Mutex<Option<Instant>>>);
+pub(crate) struct Slices(Arc<Mutex<Commits>>);
+
+#[derive(Debug, Default)]
+struct Commits {
+    last_small: Option<Instant>,
+    /// The bytes of all commits so far.
+    written: u64,
+    /// Whether the disk is nearly full, so that freeing its space comes first.
+    is_full: bool,
+}
 
 impl Slices {
-    fn last_commit(&self) -> MutexGuard<'_, Option<Instant>> {
+    fn commits(&self) -> MutexGuard<'_, Commits> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn note_small_commit(&self, ended: Instant) {
-        *self.last_commit() = Some(ended);
+        self.commits().last_small = Some(ended);
+    }
+
+    pub(crate) fn note_written(&self, bytes: u64) {
+        self.commits().written += bytes;
+    }
+
+    pub(crate) fn set_full(&self, is_full: bool) {
+        self.commits().is_full = is_full;
     }
 
     pub(crate) fn are_needed(&self) -> bool {
-        self.last_commit().is_some_and(|ended| ended.elapsed() < EXPECTED)
+        let Commits { last_small, is_full, .. } = *self.commits();
+        !is_full && last_small.is_some_and(|ended| ended.elapsed() < EXPECTED)
     }
 
     /// Ends a slice of computation: a commit that waits for this core goes first.
@@ -64,21 +82,44 @@ impl Slices {
         }
         Ok(())
     }
+}
+
+/// Frees the space of files in slices, and at least twice as fast as the node writes.
+pub(crate) struct Freer {
+    slices: Slices,
+    /// The bytes of commits for which space has been freed.
+    matched: u64,
+}
+
+impl Freer {
+    pub(crate) const fn new(slices: Slices) -> Self {
+        Self { slices, matched: 0 }
+    }
+
+    /// Forgets the commits so far. Call it when no file has been waiting.
+    pub(crate) fn begin(&mut self) {
+        self.matched = self.slices.commits().written;
+    }
 
     /// Removes a file's name at once, and then frees its space. A crash thus leaves no short file.
-    pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
+    pub(crate) fn remove(&mut self, path: &Path) -> io::Result<()> {
         let file = await_descriptor(path, || std::fs::File::options().write(true).open(path));
         std::fs::remove_file(path)?;
         let Ok(file) = file else { return Ok(()) };
         let metadata = file.metadata()?;
         // Another name, such as that in a backup of hard links, must keep the data.
         let mut length = if metadata.nlink() == 0 { metadata.len() } else { 0 };
-        while length > FREE_BYTES && self.are_needed() {
-            length -= FREE_BYTES;
+        loop {
+            let unmatched = self.slices.commits().written - self.matched;
+            let slice = unmatched.saturating_mul(2).max(FREE_BYTES).min(length);
+            self.matched += unmatched.min(slice / 2);
+            length -= slice;
+            if length == 0 || !self.slices.are_needed() {
+                return Ok(());
+            }
             file.set_len(length)?;
             std::thread::sleep(PAUSE);
         }
-        Ok(())
     }
 }
 
@@ -115,21 +156,28 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_frees_a_file_in_slices_unless_it_has_another_name() {
-        let dir = tempfile::tempdir().unwrap();
-        let (path, length) = (dir.path().join("segment"), 4 * FREE_BYTES);
-        for (slices, is_linked, left) in [
-            (needed(), false, FREE_BYTES),
-            (Slices::default(), false, length),
-            (needed(), true, length),
-        ] {
+    fn a_file_is_freed_in_slices_unless_that_is_too_slow_or_it_has_another_name() {
+        const LENGTH: u64 = 4 * FREE_BYTES;
+        let cases: [(&str, fn(&Slices, &Path), u64); 5] = [
+            ("small commits", |_, _| {}, FREE_BYTES),
+            ("some writes", |slices, _| slices.note_written(FREE_BYTES * 5 / 4), FREE_BYTES / 2),
+            ("many writes", |slices, _| slices.note_written(LENGTH / 2), LENGTH),
+            ("a full disk", |slices, _| slices.set_full(true), LENGTH),
+            (
+                "a link",
+                |_, path| std::fs::hard_link(path, path.with_extension("b")).unwrap(),
+                LENGTH,
+            ),
+        ];
+        // The test keeps the file open, and so sees the length at which it was given up.
+        for (case, prepare, left) in cases {
+            let (dir, slices) = (tempfile::tempdir().unwrap(), needed());
+            let path = dir.path().join("segment");
             let file = std::fs::File::create(&path).unwrap();
-            file.set_len(length).unwrap();
-            if is_linked {
-                std::fs::hard_link(&path, dir.path().join("backup")).unwrap();
-            }
-            slices.remove(&path).unwrap();
-            assert_eq!((path.exists(), file.metadata().unwrap().len()), (false, left));
+            file.set_len(LENGTH).unwrap();
+            prepare(&slices, &path);
+            Freer::new(slices).remove(&path).unwrap();
+            assert_eq!((path.exists(), file.metadata().unwrap().len()), (false, left), "{case}");
         }
     }
 }

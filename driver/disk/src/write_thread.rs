@@ -92,6 +92,7 @@ impl SharedEngine {
                 count < COMMIT_COMMANDS && engine.staged() < COMMIT_BYTES
             });
         let began = (engine.awaits_fsync() && engine.staged() <= LONE_BYTES).then(Instant::now);
+        self.slices.note_written(engine.staged());
         engine.commit();
         if let Some(began) = began {
             let ended = Instant::now();

@@ -90,9 +90,9 @@ pub(super) fn awaits_stream(
         .is_some_and(|(time, _)| time > wall.as_timestamp());
     let due = if of_consumer.is_none() && !parts.retention.is_settled(groups, id, arrived) {
         until
-    } else if expiring.any()
+    } else if parts.delivery.await_kept_steps(groups, id, since)
+        || expiring.any()
         || stream_with_publishes(group).is_some() && !has_later
-        || parts.delivery.hides_steps(groups, id, since)
     {
         until.min(groups.now + CHECK_INTERVAL)
     } else {

@@ -20,6 +20,8 @@ pub(super) struct Lull {
     through: u64,
     /// The last step that was left to the leader to send.
     sent: u64,
+    /// Whether a client has begun to wait for the steps.
+    is_awaited: bool,
 }
 
 impl Lull {
@@ -35,7 +37,9 @@ impl Lull {
         // Under another policy, a publish or a request for the stream's info may wait for an ack.
         let keeps_messages =
             turn.source.is_some_and(|it| it.stream.config().retention == RetentionPolicy::Limits);
+        let is_awaited = core::mem::take(&mut self.is_awaited);
         let may_wait = is_idle
+            && !is_awaited
             && keeps_messages
             && turn.context.pace.defers_commits
             && (1..=MAX_BYTES).contains(&turn.raft.queued_bytes())
@@ -52,9 +56,12 @@ impl Lull {
         }
     }
 
-    /// Whether the consumer's committed state lacks a step that was kept back at this time.
-    pub(super) fn hides_steps(&self, consumer: &Consumer, at: Time) -> bool {
-        self.began <= at && consumer.steps_committed() < self.through
+    /// Whether the consumer's committed state lacks a step that was kept back at this time. If so, the
+    /// next run ends the lull.
+    pub(super) fn await_steps(&mut self, consumer: &Consumer, at: Time) -> bool {
+        let lacks_steps = self.began <= at && consumer.steps_committed() < self.through;
+        self.is_awaited |= lacks_steps && self.is_on;
+        lacks_steps
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {

@@ -305,10 +305,13 @@ impl Delivery {
         counted
     }
 
-    /// Whether a consumer's info would lack a step that was kept back at this time.
-    pub(super) fn hides_steps(&self, groups: &Groups, id: GroupId, at: Time) -> bool {
-        let own = self.dispatchers.get(&id).zip(groups.consumer(id));
-        own.is_some_and(|(dispatcher, consumer)| dispatcher.lull.hides_steps(consumer, at))
+    /// Has a consumer commit the steps that it has kept back at this time. Returns whether any is left.
+    pub(super) fn await_kept_steps(&mut self, groups: &Groups, id: GroupId, at: Time) -> bool {
+        let own = self.dispatchers.get_mut(&id).zip(groups.consumer(id));
+        let is_left =
+            own.is_some_and(|(dispatcher, consumer)| dispatcher.lull.await_steps(consumer, at));
+        self.due.extend(is_left.then_some(id));
+        is_left
     }
 
     /// Takes the consumers that are due. For each, [`run`](Self::run) its dispatcher,

@@ -37,7 +37,7 @@ use crate::internal::allowances::Share;
 use crate::internal::client_link::NotSent;
 use crate::internal::outbox::Outbox;
 use crate::internal::work::Allowance;
-use crate::raft::ReadIndex;
+use crate::raft::{ReadIndex, Readers};
 use crate::sorted::SortedMap;
 use crate::stream::index::{Filters, StreamIndex};
 use crate::stream::{Fetched, Reader, Stream, header_field};
@@ -232,9 +232,12 @@ fn expects_successor(groups: &Groups, id: GroupId) -> bool {
 impl Group {
     /// The record that a follower applies before it serves a get that arrives now: the last in its
     /// log, whose publisher the leader may already have acknowledged.
-    fn readable_after(&self) -> Index {
-        match self.leading.is_none() && self.member.raft.leader().is_some() {
-            true => self.member.raft.status().last.index,
+    fn readable_after(&self, groups: &Groups) -> Index {
+        let raft = &self.member.raft;
+        let expects_commits = raft.leader().is_some()
+            || Readers::may_miss_commit(raft, groups.now, &groups.config.timers);
+        match self.leading.is_none() && expects_commits {
+            true => raft.status().last.index,
             false => Index::ZERO,
         }
     }
@@ -323,7 +326,8 @@ impl Gets {
         let linearizable = !direct || config.is_some_and(StreamConfig::is_linearizable);
         inject_bug!(groups.config.limits, GetWithoutReadIndex, linearizable = false);
         await_commits(groups, id);
-        let required = groups.group_at(id).map(|group| (group.readable_after(), group.applied()));
+        let required =
+            groups.group_at(id).map(|group| (group.readable_after(groups), group.applied()));
         match required.filter(|(required, applied)| required > applied) {
             _ if linearizable => {
                 self.begin_read(groups, link, get);
@@ -383,11 +387,14 @@ impl Gets {
         if link.get_bytes == 0 {
             return;
         }
+        if self.behind.contains_key(&id) || self.unconfirmed.contains_key(&id) {
+            await_commits(groups, id);
+        }
         self.follow_reads(groups, link, id);
         let is_applying = groups.group_at(id).is_some_and(Group::is_applying);
         if !is_applying && let Some(mut behind) = self.behind.remove(&id) {
             // The log may have been truncated, or the leader lost.
-            let waits = |group: &&Group| group.readable_after() > group.applied();
+            let waits = |group: &&Group| group.readable_after(groups) > group.applied();
             let applied = groups.group_at(id).filter(waits).map_or(Index::MAX, Group::applied);
             while let Some((_, get)) = behind.pop_front_if(|(required, _)| *required <= applied) {
                 self.ready.push_back(get);

@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::Client;
 use super::reservations::{FSYNC, waiting};
+use crate::rig::nats::json;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 
@@ -36,6 +37,14 @@ impl Client {
         followers.into_iter().map(|at| self.servers.stored(at, "S").unwrap()).collect()
     }
 
+    /// Sends a direct get for the last message to one server.
+    fn get_from(&mut self, at: usize) {
+        let (subject, reply) = ("$JS.API.DIRECT.GET.S.s.a".into(), "in.a".into());
+        let get = ClientMessage { subject, reply, ..Default::default() };
+        self.servers.client_event(at, ClientEvent::Message(get));
+        self.servers.run();
+    }
+
     /// Creates the consumer, and has a follower of the stream lead it.
     fn consume_on_follower(&mut self) {
         self.script("consumer {} \n wait 3000");
@@ -57,7 +66,7 @@ fn a_follower_learns_of_a_commit_with_the_next_record_or_after_a_short_delay() {
         client.script("publish a");
         assert_eq!(client.applied_by_followers(), [count - 1; 2]);
     }
-    client.script("wait 20");
+    client.script("wait 5");
     assert_eq!(client.applied_by_followers(), [3, 3]);
 }
 
@@ -81,15 +90,40 @@ fn a_get_on_a_follower_does_not_wait_for_the_delay() {
             client.script("publish a");
             // After the first get, the follower asks for each commit.
             assert_eq!(client.servers.stored(follower, "S"), Some(2 * (count - 1)));
-            let (subject, reply) = ("$JS.API.DIRECT.GET.S.s.a".into(), "in.a".into());
-            let get = ClientMessage { subject, reply, ..Default::default() };
-            client.servers.client_event(follower, ClientEvent::Message(get));
-            client.servers.run();
+            client.get_from(follower);
             let response = client.take().concat();
             assert!(response.contains(&format!("Sequence: {count}")), "{metadata}: {response}");
         }
         client.script("wait 2100 \n publish a");
         assert_eq!(client.servers.stored(follower, "S"), Some(2), "the readers have left");
+    }
+}
+
+#[test]
+fn steady_gets_keep_a_follower_asking_for_each_commit() {
+    let mut client = Client::deferring(0..3, json!({ "allow_direct": true }));
+    let follower = client.servers.follower("S");
+    for count in 1..=10 {
+        client.get_from(follower);
+        client.take();
+        client.script("wait 450 \n publish a");
+        assert_eq!(client.servers.stored(follower, "S"), Some(count));
+    }
+}
+
+#[test]
+fn a_get_waits_for_the_successor_of_a_leader_that_has_kept_a_commit_back() {
+    // Without a quorum, the follower goes on to answer from what it has.
+    for (has_quorum, sequence) in [(true, 2), (false, 1)] {
+        let mut client = Client::deferring(0..3, json!({ "allow_direct": true }));
+        let leader = client.servers.stream_leader("S").unwrap();
+        let followers = client.servers.others(leader);
+        client.script("publish a \n wait 3000 \n publish a");
+        client.servers.stop_each([leader].into_iter().chain((!has_quorum).then_some(followers[1])));
+        client.get_from(followers[0]);
+        client.servers.wait(Duration::from_secs(30));
+        let response = client.take().concat();
+        assert!(response.contains(&format!("Sequence: {sequence}")), "{has_quorum}: {response}");
     }
 }
 
@@ -134,7 +168,13 @@ fn a_confirmation_and_the_consumers_info_include_the_steps_that_were_kept_back()
     client.defer(0..3);
     client.post("s.a", "", "data");
     client.await_delivery();
-    client.script(r#"info => {"num_ack_pending":1,"delivered":{"stream_seq":1}}"#);
+    client.servers.client_send("$JS.API.CONSUMER.INFO.S.C", "in.b", "", "");
+    client.servers.wait(FSYNC + MILLISECOND);
+    let info = json(&client.servers.received("in.b").pop().expect("the request ends the delay"));
+    assert_eq!(
+        (&info["num_ack_pending"], &info["delivered"]["stream_seq"]),
+        (&json!(1), &json!(1))
+    );
     client.script("ack 1 \n info => {\"num_ack_pending\":0}");
     client.post("s.a", "", "data");
     client.await_delivery();

@@ -150,6 +150,7 @@ impl Engine {
             return;
         }
         self.reclaim.changed();
+        self.volume.slices().set_full(full);
         let dir = self.volume.path().display();
         match full {
             true => {
