@@ -81,7 +81,7 @@ impl Readers {
     /// waits for the next leader, or it would miss a message whose publisher has its ack.
     pub(crate) fn may_miss_commit(raft: &Raft, now: Time, timers: &Timers) -> bool {
         raft.log.commit() < raft.readers.deferred.min(raft.log.last().index)
-            && now.since(raft.leader_seen) < 2 * timers.election_max
+            && now.since(raft.leader_seen) < timers.election_min
     }
 
     /// Whether a reader must call [`arrive`](Self::arrive).
