@@ -106,6 +106,11 @@ impl Accounts {
         })
     }
 
+    /// The space of an account that imports or exports. It need not have users.
+    pub(crate) fn space_of(&mut self, name: &str) -> Space {
+        if name == self.all[0].name { Space::GLOBAL } else { Space::Account(self.add(name)) }
+    }
+
     /// The space of an account that another node names. A later reload may add it here too.
     pub(crate) fn learn(&mut self, name: &[u8]) -> Option<Space> {
         let name = str::from_utf8(name).ok()?;

@@ -19,6 +19,7 @@ use crate::Router;
 use crate::accounts::Space;
 use crate::connection::{Connection, ConnectionId, Peer};
 use crate::gets::Sender;
+use crate::imports;
 use crate::route::MAX_ROUTE_PENDING;
 use crate::table::Key;
 
@@ -183,7 +184,7 @@ impl Router {
             |it: ConnectionId| self.connections.get(it.0).is_some_and(|it| it.is_congested);
         let entry = &self.table.entries[id];
         let mut clients = entry.clients.iter().map(|it| self.table.subscriptions[*it].connection);
-        let here = clients.all(is_congested);
+        let here = clients.all(is_congested) && imports::are_congested(self, id);
         let everywhere = here
             && entry.has_clients()
             && entry
@@ -196,7 +197,7 @@ impl Router {
                 .routes
                 .iter()
                 .any(|(id, it)| it.clients > 0 && self.is_overfull(*id, entry.key.space));
-        let now = Strain { here: here && !entry.clients.is_empty(), everywhere, blocked };
+        let now = Strain { here: here && entry.local().clients > 0, everywhere, blocked };
         let entry = &mut self.table.entries[id];
         let before = replace(&mut entry.strain, now);
         if before == now {
@@ -214,6 +215,7 @@ impl Router {
                 space,
                 ClientEvent::InterestCongested { subject, queue, congested: everywhere },
             );
+            imports::review_shadows(self, id);
         }
         if before.blocked != blocked {
             let Key { space, subject, queue } = key;

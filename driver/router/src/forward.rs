@@ -77,6 +77,11 @@ struct Transit<'a> {
     payload: Option<Bytes>,
 }
 
+/// Whether a message is a consumer's, which has another subject than the one that it is sent to.
+pub(crate) fn is_delivery(Routed { to, message, .. }: &Routed<'_>) -> bool {
+    !std::ptr::eq(*to, message.subject) && *to != message.subject
+}
+
 impl Router {
     /// Sends a message to its subscribers. Returns whether there is one.
     pub(crate) fn forward(&mut self, origin: Origin<'_>, routed: &Routed<'_>) -> bool {
@@ -107,11 +112,18 @@ impl Router {
         self.matched = matched;
         if transit.for_node {
             let trace = self.traces.current.as_mut();
-            let header = trace.map(|it| it.add_node(routed.message.header, self.tickets.short()));
+            let header = trace.map(|it| it.add_node(routed, self.tickets.short()));
             let header = header.as_deref().unwrap_or(routed.message.header);
             let sender = self.congestion.sender(&self.connections);
+            // Another account's delivery arrives as over a leaf connection, with its subject in the reply.
+            let Message { subject, reply, .. } = routed.message;
+            let with_subject = is_delivery(routed).then(|| [reply, b"@", subject].concat());
+            let reply = with_subject.as_deref().unwrap_or(reply);
             self.send_to_node(routed.space, |queue| {
-                queue.push_message(sender, &Message { header, ..routed.message })
+                queue.push_message(
+                    sender,
+                    &Message { subject: routed.to, reply, header, ..routed.message },
+                )
             });
         }
         // JetStream can respond on a node that the request did not come to, and so before that node
@@ -341,7 +353,8 @@ impl Router {
 
     fn give(&mut self, receiver: Receiver, entry: usize, transit: &mut Transit<'_>) {
         let Routed { space, audience, message, .. } = *transit.routed;
-        let is_from_jetstream = audience == Audience::Clients && self.accounts.has_jetstream(space);
+        let is_from_jetstream = audience == Audience::Clients
+            && (self.accounts.has_jetstream(space) || is_delivery(transit.routed));
         transit.is_received = true;
         let id = match receiver {
             Receiver::Node => return transit.for_node = true,

@@ -10,7 +10,7 @@
 //!   member of the queue group for it.
 //! * A message from a node's JetStream reaches only clients. The node itself offers it to streams.
 //! * While a leader hands its group over, the clients' messages wait for its successor.
-//! * A message stays in its account, except for an operator's request and the response to it.
+//! * A message leaves its account only through an [import](Sharing), or as an operator's request or the response to it.
 //! * All connections together hold a limited amount of memory; see [`Limits`].
 //!
 //! ```
@@ -37,8 +37,10 @@ mod forward;
 mod frame;
 mod gets;
 mod holds;
+mod imports;
 mod intake;
 mod listener;
+mod mappings;
 mod memory;
 mod node;
 mod operator;
@@ -50,6 +52,7 @@ mod pulls;
 mod rooms;
 mod route;
 mod router;
+mod sharing;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -68,6 +71,10 @@ pub use memory::Accounting;
 pub use operator::Request;
 pub use protocol::Connect;
 pub use router::{Counters, Router};
+pub use sharing::{
+    AccountSubjects, Destination, Export, Import, Mapping, ResponseType, Sharing, SharingError,
+    SharingKind,
+};
 
 /// The nats-server version that the router announces. Libraries enable features by it.
 pub const NATS_VERSION: &str = "2.15.4";

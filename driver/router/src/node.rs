@@ -19,6 +19,7 @@ use crate::forward::Origin;
 use crate::frame::{Audience, Frame, Routed};
 use crate::gets::{GetLane, Sender};
 use crate::holds;
+use crate::imports::{self, Requester};
 use crate::operator::is_ticket;
 use crate::protocol::{Message, is_one_argument};
 use crate::pulls;
@@ -301,8 +302,9 @@ impl Router {
         if is_one_argument(to) && is_one_argument(reply) {
             let message = Message { subject, reply, header, payload };
             let routed = Routed { space, to, audience: Audience::Clients, message };
-            let shared = (payload.len() >= UNCOPIED_FROM).then_some(payload);
-            self.forward(Origin::Node(shared), &routed);
+            let origin = Origin::Node((payload.len() >= UNCOPIED_FROM).then_some(payload));
+            self.forward(origin, &routed);
+            imports::cross(self, Requester::server(origin, &routed), &routed);
         }
     }
 
@@ -310,6 +312,7 @@ impl Router {
     pub(crate) fn change_entry(&mut self, id: usize, change: impl FnOnce(&mut Entry)) {
         let entry = &mut self.table.entries[id];
         let before: (Members, bool) = (entry.local(), entry.has_clients());
+        let had_subscribers = entry.has_subscribers();
         change(entry);
         if entry.strain != Strain::default() || entry.routes.iter().any(|(_, it)| it.are_congested)
         {
@@ -317,6 +320,7 @@ impl Router {
         }
         let entry = &self.table.entries[id];
         let (members, present, key) = (entry.local(), entry.has_clients(), entry.key.clone());
+        let has_subscribers = entry.has_subscribers();
         self.table.prune(id);
         self.table.plan_release(self.now);
         pulls::count(self);
@@ -324,7 +328,13 @@ impl Router {
             self.announce(&key, members);
         }
         if present != before.1 {
-            self.send_to_node(key.space, |queue| queue.push_interest(key, present));
+            self.send_to_node(key.space, |queue| queue.push_interest(key.clone(), present));
+        }
+        if has_subscribers != had_subscribers {
+            imports::follow(self, id, &key, has_subscribers);
+        }
+        if before.1 && !present {
+            imports::note_lost_interest(self, &key);
         }
     }
 }

@@ -3,7 +3,7 @@
 //! Invariant: JetStream gets an API request only with this router's description of its client.
 
 use jetwake::subject::{AFTER_PUBLISHES, TICKET, is_valid_publish, needs_operator};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::Router;
 use crate::access::{Role, Rules};
@@ -13,16 +13,18 @@ use crate::connection::ConnectionId;
 use crate::forward::Origin;
 use crate::frame::{Audience, Routed};
 use crate::gets::is_get;
+use crate::imports::{self, Requester};
+use crate::mappings::Mapped;
 use crate::protocol::{Message, Violation, with_field};
 use crate::trace::TraceOptions;
 
 /// A reply subject with one of these prefixes could make a responder send a privileged request.
 const RESERVED_REPLIES: [&[u8]; 5] = [b"$JS.", b"$SYS.REQ.", b"_R_.", b"_GR_.", TICKET];
 /// The response to an API request in an account without JetStream.
-const NO_JETSTREAM: &[u8] = br#"{"type":"io.nats.jetstream.api.v1.account_info_response","error":{"code":503,"err_code":10039,"description":"JetStream not enabled for account"}}"#;
+pub(crate) const NO_JETSTREAM: &[u8] = br#"{"type":"io.nats.jetstream.api.v1.account_info_response","error":{"code":503,"err_code":10039,"description":"JetStream not enabled for account"}}"#;
 const MONITORING: &[u8] = b"$SYS.REQ.";
-const API: &[u8] = b"$JS.API.";
-const RESTORE: &[u8] = b"$JS.SNAPSHOT.RESTORE.";
+pub(crate) const API: &[u8] = b"$JS.API.";
+pub(crate) const RESTORE: &[u8] = b"$JS.SNAPSHOT.RESTORE.";
 const DEAD_LETTER: &str = "jetwake.dead_letter";
 
 fn is_below(subject: &[u8], calls: [&[u8]; 2]) -> bool {
@@ -48,6 +50,36 @@ fn dead_letter_subjects(json: &[u8]) -> Vec<Option<String>> {
     found
 }
 
+/// If a message asks for a consumer, the first of its dead-letter subjects that its sender may not use.
+pub(crate) fn denied_dead_letter(
+    message: &Message<'_>,
+    mut is_allowed: impl FnMut(&[u8]) -> bool,
+) -> Option<String> {
+    if !is_below(message.subject, [b"CONSUMER.CREATE.", b"CONSUMER.DURABLE."]) {
+        return None;
+    }
+    let is_denied = |to: &Option<String>| to.as_ref().is_none_or(|to| !is_allowed(to.as_bytes()));
+    let denied = dead_letter_subjects(message.payload).into_iter().find(is_denied)?;
+    let denied = quoted(denied.unwrap_or_default().as_bytes());
+    Some(format!("{DEAD_LETTER}: Permissions Violation for Publish to {denied}"))
+}
+
+/// The response to such a request.
+pub(crate) fn refuse_dead_letter(description: &str) -> String {
+    let response = json!({
+        "type": "io.nats.jetstream.api.v1.consumer_create_response",
+        "error": { "code": 403, "err_code": 10012, "description": description },
+    });
+    response.to_string()
+}
+
+/// Only JetStream can read the dead-letter subjects in a backup, so each chunk has the rules of its sender.
+pub(crate) fn with_rules(header: &[u8], Rules { allow, deny }: &Rules) -> Vec<u8> {
+    let allow = allow.as_ref().map_or(">".into(), |filters| filters.join(" "));
+    let header = with_field(header, "Jetwake-Allow", allow.as_bytes());
+    with_field(&header, "Jetwake-Deny", deny.join(" ").as_bytes())
+}
+
 /// Tells a client that its request has no receiver, if it has asked for that.
 pub(crate) fn report_no_responders(router: &mut Router, id: ConnectionId, message: &Message<'_>) {
     let Message { subject, reply, .. } = *message;
@@ -55,6 +87,22 @@ pub(crate) fn report_no_responders(router: &mut Router, id: ConnectionId, messag
         let header = &[b"NATS/1.0 503\r\nNats-Subject: ", subject, b"\r\n\r\n"].concat();
         router.answer(id, reply, header, b"");
     }
+}
+
+/// Passes a client's message to other accounts. Returns whether it has a receiver there.
+fn cross_for_client(router: &mut Router, id: ConnectionId, message: Message<'_>) -> bool {
+    let (to, connection) = (message.subject, &router.connections[id.0]);
+    let Some(client) = connection.client().filter(|_| imports::are_used(router)) else {
+        return false;
+    };
+    let origin = Origin::Client(if client.connect.echo { 0 } else { connection.number });
+    let responds = client.policy.as_ref().is_none_or(|policy| !policy.allows_publish(to));
+    let routed = Routed { space: client.space, to, audience: Audience::All, message };
+    !has_empty_token(to) && imports::cross(router, Requester::client(origin, id, responds), &routed)
+}
+
+fn has_empty_token(subject: &[u8]) -> bool {
+    subject.split(|byte| *byte == b'.').any(<[u8]>::is_empty)
 }
 
 impl Router {
@@ -71,8 +119,6 @@ impl Router {
         id: ConnectionId,
         message: Message<'_>,
     ) -> Result<(), Violation> {
-        let mapped = self.without_domain(message.subject);
-        let message = Message { subject: mapped.as_deref().unwrap_or(message.subject), ..message };
         self.count_received(id, message.size());
         let client = self.client_mut(id);
         let space = client.space;
@@ -80,6 +126,9 @@ impl Router {
             return Err("message headers not supported");
         }
         self.accounts.usage_mut(space).from_clients.add(message.size());
+        let mapped = imports::map(self, space, message.subject);
+        let local = self.without_domain(message.subject).filter(|_| mapped.is_none());
+        let message = Message { subject: local.as_deref().unwrap_or(message.subject), ..message };
         match TraceOptions::of(message.header) {
             Some(options) if !is_valid_publish(options.destination) && options.is_dry_run => {
                 return Ok(());
@@ -93,8 +142,22 @@ impl Router {
             }
             _ => {}
         }
-        if self.authorize(id, &message) {
-            self.publish(id, message);
+        // As in nats-server, permissions apply to the mapped subject.
+        let subject = match &mapped {
+            Some(Mapped::To(subject)) => Some(&subject[..]),
+            Some(Mapped::Dropped) => None,
+            None => Some(message.subject),
+        };
+        if let Some(trace) = self.traces.current.as_mut().filter(|_| mapped.is_some()) {
+            trace.add_mapping(subject.unwrap_or_default());
+        }
+        match subject.map(|subject| Message { subject, ..message }) {
+            Some(message) if self.authorize(id, &message) => self.publish(id, message),
+            Some(_) => {}
+            None => {
+                self.write_ok(id);
+                report_no_responders(self, id, &message);
+            }
         }
         self.end_trace();
         Ok(())
@@ -102,10 +165,15 @@ impl Router {
 
     /// Whether a client may have the server publish to a subject. A permitted response does not count.
     fn may_name(&mut self, id: ConnectionId, subject: &[u8]) -> bool {
-        let mapped = self.without_domain(subject);
-        let subjects = [subject, mapped.as_deref().unwrap_or(subject)];
-        let policy = self.client_mut(id).policy.as_ref();
-        policy.is_some_and(|policy| subjects.iter().all(|it| policy.allows_publish(it)))
+        let Some(client) = self.connections[id.0].client() else { return false };
+        let mappings = self.imports.mappings(client.space);
+        let mut aliases =
+            mappings.map(|it| it.possible(subject, &self.identity.cluster)).unwrap_or_default();
+        aliases.extend(self.without_domain(subject));
+        client.policy.as_ref().is_some_and(|policy| {
+            policy.allows_publish(subject)
+                && aliases.iter().all(|alias| policy.allows_publish(alias))
+        })
     }
 
     fn deny_publish(&mut self, id: ConnectionId, how: &str, subject: &[u8]) {
@@ -116,7 +184,7 @@ impl Router {
 
     /// Returns whether a client may send a message. If not, it tells the client.
     fn authorize(&mut self, id: ConnectionId, message: &Message<'_>) -> bool {
-        let (now, Message { subject, reply, payload, .. }) = (self.now, *message);
+        let (now, Message { subject, reply, .. }) = (self.now, *message);
         let client = self.client_mut(id);
         let Some(policy) = &client.policy else { return false };
         if !policy.allows_publish(subject) && !client.responses.take(now, subject) {
@@ -126,30 +194,21 @@ impl Router {
         let is_foreign =
             !reply.is_empty() && !reply.starts_with(b"_INBOX.") && !policy.allows_publish(reply);
         let space = client.space;
-        // A stream would store the response, where the client itself may not write.
+        // A stream or another account would get the response, where the client itself may not write.
         if RESERVED_REPLIES.iter().any(|prefix| reply.starts_with(prefix))
-            || is_foreign && self.table.reaches_node(space, reply)
+            || is_foreign
+                && (self.table.reaches_node(space, reply)
+                    || imports::is_service(self, space, reply))
         {
             self.deny_publish(id, "with Reply of", reply);
             return false;
         }
-        if !is_below(subject, [b"CONSUMER.CREATE.", b"CONSUMER.DURABLE."]) {
-            return true;
-        }
-        let is_denied =
-            |to: &Option<String>| to.as_ref().is_none_or(|to| !self.may_name(id, to.as_bytes()));
-        let Some(denied) = dead_letter_subjects(payload).into_iter().find(is_denied) else {
+        let Some(description) = denied_dead_letter(message, |to| self.may_name(id, to)) else {
             return true;
         };
-        let denied = quoted(denied.unwrap_or_default().as_bytes());
-        let description = format!("{DEAD_LETTER}: Permissions Violation for Publish to {denied}");
         self.note_denial(id, || description.clone());
-        let response = json!({
-            "type": "io.nats.jetstream.api.v1.consumer_create_response",
-            "error": { "code": 403, "err_code": 10012, "description": description },
-        });
         self.write_ok(id);
-        self.answer(id, reply, b"", response.to_string().as_bytes());
+        self.answer(id, reply, b"", refuse_dead_letter(&description).as_bytes());
         false
     }
 
@@ -160,13 +219,17 @@ impl Router {
             self.write_error(id, "Invalid Publish Subject");
         }
         self.write_ok(id);
-        let is_received = self.send_for_client(id, message);
+        let is_received = self.send_for_client(id, message) | cross_for_client(self, id, message);
         if reply.is_empty() {
             return;
         }
         let is_operators = space == Space::System && is_received && needs_operator(subject);
         let is_disabled = self.identity.jetstream && !self.accounts.has_jetstream(space);
-        if is_disabled && subject.starts_with(API) && !is_operators {
+        if is_disabled
+            && subject.starts_with(API)
+            && !is_operators
+            && !imports::is_service(self, space, subject)
+        {
             self.answer(id, reply, b"", NO_JETSTREAM);
         } else if !is_received {
             report_no_responders(self, id, &message);
@@ -181,7 +244,7 @@ impl Router {
         let origin = Origin::Client(if client.connect.echo { 0 } else { number });
         client.has_published |= !to.starts_with(API);
         let follows_publishes = client.has_published && is_get(to);
-        if to.split(|byte| *byte == b'.').any(<[u8]>::is_empty) {
+        if has_empty_token(to) {
             return false;
         }
         if to.starts_with(MONITORING)
@@ -196,11 +259,7 @@ impl Router {
             && to.starts_with(RESTORE)
             && let Some(user) = self.client_mut(id).user()
         {
-            // Only JetStream can read the dead-letter subjects in a backup, so it gets the user's rules.
-            let Rules { allow, deny } = &user.permissions.publish;
-            let allow = allow.as_ref().map_or(">".into(), |it| it.join(" "));
-            let header = with_field(message.header, "Jetwake-Allow", allow.as_bytes());
-            let header = &with_field(&header, "Jetwake-Deny", deny.join(" ").as_bytes());
+            let header = &with_rules(message.header, &user.permissions.publish);
             let chunk = Routed {
                 space,
                 to,
@@ -220,8 +279,8 @@ impl Router {
             let audience = if has_jetstream { Audience::All } else { Audience::Clients };
             return self.forward(origin, &Routed { audience, ..for_clients });
         }
-        let header =
-            &with_field(message.header, "Nats-Request-Info", self.describe_client(id).as_bytes());
+        let info = self.describe_client(id).to_string();
+        let header = &with_field(message.header, "Nats-Request-Info", info.as_bytes());
         let request = Message { header, ..message };
         if role == Role::System && needs_operator(to) && !message.reply.is_empty() {
             return self.send_operator_request(origin, request);
@@ -238,9 +297,9 @@ impl Router {
     }
 
     /// The `client` of an audit advisory. Upstream: `ClientInfo` in `events.go`.
-    fn describe_client(&self, id: ConnectionId) -> String {
+    pub(crate) fn describe_client(&self, id: ConnectionId) -> Value {
         let connection = &self.connections[id.0];
-        let Some(client) = connection.client() else { return String::new() };
+        let Some(client) = connection.client() else { return json!({}) };
         let mut info = json!({
             "id": connection.number, "acc": self.accounts.name(client.space),
             "host": client.address.map(|address| address.ip().to_canonical().to_string()),
@@ -251,7 +310,7 @@ impl Router {
         if let Some(fields) = info.as_object_mut() {
             fields.retain(|_, value| !value.is_null() && *value != "");
         }
-        info.to_string()
+        info
     }
 
     /// Delivers the router's own response to the client that has sent the request.
@@ -262,6 +321,8 @@ impl Router {
         header: &[u8],
         payload: &[u8],
     ) {
+        let original = self.replies.original(subject);
+        let subject = original.as_deref().unwrap_or(subject);
         let (mut matched, space) = (Vec::new(), self.client_mut(id).space);
         self.table.matching(space, subject, &mut matched);
         let policy = self.connections[id.0].client().and_then(|client| client.policy.as_ref());

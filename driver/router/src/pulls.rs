@@ -13,7 +13,7 @@ use crate::accounts::Space;
 use crate::protocol::Message;
 use crate::{ConnectionId, Router};
 
-const NEXT: &[u8] = b"$JS.API.CONSUMER.MSG.NEXT.";
+pub(crate) const NEXT: &[u8] = b"$JS.API.CONSUMER.MSG.NEXT.";
 const LEADERSHIP_CHANGE: &[u8] = b"NATS/1.0 409 Leadership Change\r\n\r\n";
 /// The least time for which a pull is remembered. The clients' pulls expire after 30 s.
 const KEEP: Duration = Duration::from_mins(1);
@@ -111,7 +111,10 @@ pub(crate) fn end(router: &mut Router, space: Space, subject: &[u8]) {
     count(router);
 }
 
-/// Brings the ledger up to date. It counts the pulls among the subscriptions.
+/// Brings the ledger up to date. It counts the pulls and the imports' state among the subscriptions.
 pub(crate) fn count(router: &mut Router) {
-    router.memory.hold(Part::Subscriptions, router.table.bytes() + router.pulls.bytes());
+    let of_imports = router.imports.bytes() + router.replies.bytes();
+    router
+        .memory
+        .hold(Part::Subscriptions, router.table.bytes() + router.pulls.bytes() + of_imports);
 }

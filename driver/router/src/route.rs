@@ -16,8 +16,9 @@ use crate::congestion::{Excess, Wait};
 use crate::connection::{ConnectionId, Peer};
 use crate::credits;
 use crate::forward::Origin;
-use crate::frame::Frame;
+use crate::frame::{Audience, Frame, Leg};
 use crate::holds;
+use crate::imports;
 use crate::protocol::{Parsed, Violation};
 use crate::pulls;
 use crate::router::Orphan;
@@ -192,6 +193,9 @@ impl Router {
                     || !TraceOptions::of(routed.message.header).is_some_and(|it| it.is_dry_run)
                 {
                     self.forward(Origin::Route(id, order), &routed);
+                    if order.leg == Leg::First && routed.audience != Audience::Nodes {
+                        imports::redeem(self, Origin::Route(id, order), &routed);
+                    }
                 }
                 self.end_trace();
             }

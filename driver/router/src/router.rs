@@ -21,6 +21,7 @@ use crate::connection::{Connection, ConnectionId, Peer, Traffic};
 use crate::credits;
 use crate::frame::Frame;
 use crate::holds::{self, Holds};
+use crate::imports::{self, Imports, Replies};
 use crate::intake::Intake;
 use crate::memory::{Charge, ClientMemory};
 use crate::node::{NodeQueue, tell_node};
@@ -100,6 +101,8 @@ pub struct Router {
     pub(crate) is_node_withdrawn: bool,
     pub(crate) holds: Holds,
     pub(crate) pulls: Pulls,
+    pub(crate) imports: Imports,
+    pub(crate) replies: Replies,
     /// The last one that was sent.
     pub(crate) barrier: Barrier,
     /// The queue of each account that has JetStream, by its number.
@@ -132,7 +135,7 @@ pub struct Router {
 
 impl Router {
     /// Creates a router without connections. The seed drives the choice of queue group members, and
-    /// must be secret if the system account has users.
+    /// must be secret if the system account has users, or an account imports a service.
     pub fn new(identity: Identity, limits: Limits, seed: u64) -> Self {
         let mut router = Self {
             accounts: Accounts::new(),
@@ -140,6 +143,8 @@ impl Router {
             is_node_withdrawn: false,
             holds: Holds::default(),
             pulls: Pulls::default(),
+            imports: Imports::default(),
+            replies: Replies::new(seed),
             barrier: Barrier(0),
             node: vec![NodeQueue::default()],
             busy_accounts: SortedSet::new(),
@@ -306,6 +311,14 @@ impl Router {
         }
     }
 
+    /// Ends a client's connection with this `-ERR`.
+    pub fn expel(&mut self, id: ConnectionId, error: &'static str) {
+        if self.connections.contains(id.0) {
+            self.fail(id, error);
+            self.sweep();
+        }
+    }
+
     /// Forgets a connection whose socket is closed, and frees its ID.
     pub fn remove(&mut self, id: ConnectionId) -> Option<Connection> {
         self.close(id, "Client Closed");
@@ -324,6 +337,7 @@ impl Router {
             self.memory.credits.deadline(),
             self.table.release_at,
             self.pulls.prune_at,
+            self.replies.sweep_at,
         ]
         .into_iter()
         .flatten()
@@ -339,6 +353,7 @@ impl Router {
         self.memory.credits.expire(now);
         self.table.expire(now);
         self.pulls.expire(now);
+        imports::expire(self);
         pulls::count(self);
         self.intake.expire(now, &mut self.connections);
         if self.sweep_at <= now {

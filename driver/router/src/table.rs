@@ -10,6 +10,7 @@ use slab::Slab;
 use crate::ConnectionId;
 use crate::accounts::Space;
 use crate::congestion::Strain;
+use crate::imports::Links;
 
 /// The subscribers that one node has for a subject and queue group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,21 +46,29 @@ pub(crate) struct Entry {
     pub(crate) node: bool,
     pub(crate) routes: Vec<(ConnectionId, Members)>,
     pub(crate) strain: Strain,
+    pub(crate) links: Links,
 }
 
 impl Entry {
     pub(crate) fn local(&self) -> Members {
         let most = if self.key.queue.is_empty() { 1 } else { u32::MAX as usize };
         Members {
-            clients: self.clients.len().min(most) as u32,
+            clients: (self.clients.len() + usize::from(self.links.takes_replies)).min(most) as u32,
             node: self.node,
             are_congested: self.strain.here,
         }
     }
 
-    /// Whether a client of any node subscribes.
+    /// Whether a client of any node subscribes, in this account or through an import.
     pub(crate) fn has_clients(&self) -> bool {
-        !self.clients.is_empty() || self.routes.iter().any(|(_, members)| members.clients > 0)
+        !self.clients.is_empty()
+            || self.links != Links::default()
+            || self.routes.iter().any(|(_, members)| members.clients > 0)
+    }
+
+    /// Whether a client or the JetStream of any node subscribes in this account.
+    pub(crate) fn has_subscribers(&self) -> bool {
+        self.node || !self.clients.is_empty() || !self.routes.is_empty()
     }
 }
 
@@ -163,9 +172,9 @@ impl Table {
         });
         let (Queues { plain, groups }, queue) = (&mut self.queues[queues], key.queue.clone());
         let add = || {
-            let (clients, node, routes, strain) = Default::default();
+            let (clients, node, routes, strain, links) = Default::default();
             self.heap += key.bytes();
-            self.entries.insert(Entry { key, clients, node, routes, strain })
+            self.entries.insert(Entry { key, clients, node, routes, strain, links })
         };
         if queue.is_empty() {
             *plain.get_or_insert_with(add)
@@ -177,7 +186,7 @@ impl Table {
     /// Removes an entry if it has no subscriber.
     pub(crate) fn prune(&mut self, id: usize) {
         let entry = &self.entries[id];
-        if entry.node || !entry.clients.is_empty() || !entry.routes.is_empty() {
+        if entry.has_subscribers() || entry.links != Links::default() {
             return;
         }
         self.heap -= entry.key.bytes();

@@ -2,6 +2,7 @@
 
 mod budget;
 mod holds;
+mod imports;
 mod isolation;
 mod trust;
 

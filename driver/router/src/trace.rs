@@ -17,11 +17,13 @@ use crate::accounts::Space;
 use crate::connection::{Connection, ConnectionId};
 use crate::forward::Origin;
 use crate::frame::{Audience, Routed};
+use crate::imports;
 use crate::protocol::{Message, with_field};
 use crate::table::Key;
 use crate::{NATS_VERSION, Router};
 
 const DESTINATION: &str = "Nats-Trace-Dest";
+const DISABLED: &[u8] = b"trace disabled";
 const ONLY: &str = "Nats-Trace-Only";
 /// Maximum traces that wait for JetStream, and their time. Then the oldest is published as it is.
 const MAX_WAITING: usize = 256;
@@ -40,7 +42,7 @@ pub(crate) struct TraceOptions<'a> {
 impl<'a> TraceOptions<'a> {
     pub(crate) fn of(header: &'a [u8]) -> Option<Self> {
         let field = |name| header_field(header, name).map(<[u8]>::trim_ascii);
-        let destination = field(DESTINATION).filter(|it| *it != b"trace disabled")?;
+        let destination = field(DESTINATION).filter(|it| *it != DISABLED)?;
         let only = field(ONLY).unwrap_or_default();
         let is_dry_run =
             ["1", "true", "on"].iter().any(|it| only.eq_ignore_ascii_case(it.as_bytes()));
@@ -61,6 +63,8 @@ pub(crate) struct Trace {
     hops: u32,
     /// The subject on which JetStream reports, or empty if it does not get the message.
     ticket: Vec<u8>,
+    /// The account of that JetStream.
+    stored_in: Space,
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -89,6 +93,11 @@ impl Trace {
         }
     }
 
+    pub(crate) fn add_mapping(&mut self, to: &[u8]) {
+        self.events
+            .push(json!({ "type": "sm", "ts": GoTime::from_time(self.began), "to": text(to) }));
+    }
+
     /// Returns the name of the hop.
     pub(crate) fn add_route(&mut self, connection: &Connection) -> String {
         self.hops += 1;
@@ -99,9 +108,9 @@ impl Trace {
     }
 
     /// Returns the header with which JetStream reports to `ticket`.
-    pub(crate) fn add_node(&mut self, header: &[u8], ticket: Vec<u8>) -> Vec<u8> {
-        self.ticket = ticket;
-        let header = with_field(header, DESTINATION, &self.ticket);
+    pub(crate) fn add_node(&mut self, routed: &Routed<'_>, ticket: Vec<u8>) -> Vec<u8> {
+        (self.ticket, self.stored_in) = (ticket, routed.space);
+        let header = with_field(routed.message.header, DESTINATION, &self.ticket);
         if self.is_dry_run { with_field(&header, ONLY, b"true") } else { header }
     }
 }
@@ -121,6 +130,54 @@ impl Traces {
     pub(crate) fn deadline(&self) -> Option<Time> {
         self.waiting.front().map(|trace| trace.began + MAX_WAIT)
     }
+}
+
+/// A message's step from one account into another, where it has the subject `to`.
+#[derive(Clone, Copy)]
+pub(crate) enum Crossing<'a> {
+    Stream { from: Space, into: Space, to: &'a [u8] },
+    Service { from: Space, into: Space, subject: &'a [u8], to: &'a [u8] },
+}
+
+/// Has `forward` pass a message on in another account, and returns whether it has a receiver. Its trace
+/// follows only if that account allows it, and reports to the account that it came from.
+#[inline]
+pub(crate) fn across(
+    router: &mut Router,
+    crossing: Crossing<'_>,
+    is_allowed: bool,
+    message: Message<'_>,
+    forward: impl FnOnce(&mut Router, Message<'_>) -> bool,
+) -> bool {
+    let Some(options) = TraceOptions::of(message.header) else { return forward(router, message) };
+    let (Crossing::Stream { from, into, to } | Crossing::Service { from, into, to, .. }) = crossing;
+    if let Some(trace) =
+        router.traces.current.as_mut().filter(|it| it.events.len() <= MAX_SUBSCRIBERS)
+    {
+        let (kind, subject) = match crossing {
+            Crossing::Stream { .. } => ("se", String::new()),
+            Crossing::Service { subject, .. } => ("si", text(subject)),
+        };
+        let (time, account) = (GoTime::from_time(trace.began), router.accounts.public_name(into));
+        trace.events.push(
+            json!({ "type": kind, "ts": time, "acc": account, "from": subject, "to": text(to) }),
+        );
+    }
+    if is_allowed
+        && router.traces.current.is_some()
+        && let Some(reply) = imports::reply_for_traces(router, options.destination, from, into)
+    {
+        let header = &with_field(message.header, DESTINATION, &reply);
+        return forward(router, Message { header, ..message });
+    }
+    if options.is_dry_run {
+        return true;
+    }
+    let (header, trace) =
+        (&with_field(message.header, DESTINATION, DISABLED), router.traces.current.take());
+    let is_received = forward(router, Message { header, ..message });
+    router.traces.current = trace;
+    is_received
 }
 
 impl Router {
@@ -153,6 +210,7 @@ impl Router {
             events: vec![ingress],
             hops: 0,
             ticket: Vec::new(),
+            stored_in: space,
         }));
     }
 
@@ -180,7 +238,7 @@ impl Router {
     pub(crate) fn complete_trace(&mut self, space: Space, report: &Message<'_>) -> bool {
         let waiting = &mut self.traces.waiting;
         let position =
-            waiting.iter().position(|it| it.space == space && it.ticket == report.subject);
+            waiting.iter().position(|it| it.stored_in == space && it.ticket == report.subject);
         let Some(mut trace) = position.and_then(|at| waiting.remove(at)) else { return false };
         let report: Value = serde_json::from_slice(report.payload).unwrap_or_default();
         let events = report["events"].as_array().into_iter().flatten();

@@ -4,6 +4,7 @@
 mod account;
 mod cluster;
 mod jetstream;
+mod sharing;
 mod syntax;
 #[cfg(test)]
 mod tests;
@@ -27,7 +28,7 @@ const TUNING: &str = "trace_verbose trace_headers max_traced_msg_len disable_sub
     prof_port prof_block_rate connect_error_reports reconnect_error_reports no_fast_producer_stall \
     max_closed_clients write_timeout server_metadata ocsp_cache resolver";
 /// The keys of features that jetwake lacks.
-const LACKING: &str = "leafnodes leaf gateway mqtt mappings maps default_js_domain \
+const LACKING: &str = "leafnodes leaf gateway mqtt default_js_domain \
     http_base_path proxy_protocol no_header_support no_system_account no_system no_sys_acc \
     max_sub_tokens max_subscription_tokens operator operators ocsp";
 

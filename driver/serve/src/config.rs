@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub(crate) mod cluster;
 pub(crate) mod keys;
 pub(crate) mod notes;
+pub(crate) mod sharing;
 pub(crate) mod websocket;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 use jetwake::options::AccountOptions;
 use jetwake_net::nkey::public_key;
-use jetwake_router::{Limits, Role};
+use jetwake_router::{AccountSubjects, Limits, Role};
 use jetwake_tokio::disk::{KeySources, owner};
 use jetwake_tokio::memory_budget::MemoryBudget;
 use jetwake_tokio::settings::{
@@ -70,6 +71,8 @@ pub struct Config {
     /// The accounts that have JetStream beside the global one, with their limits. `leaf` is not used.
     /// Any other account that a login names has only core NATS.
     pub accounts: BTreeMap<String, Account>,
+    /// The exports, imports and subject mappings of the accounts, by name. The global account is `$G`.
+    pub subjects: BTreeMap<String, AccountSubjects>,
     /// The user that a client without credentials becomes.
     pub no_auth_user: Option<String>,
     /// Whether clients without credentials may use the global account while only the system
@@ -157,6 +160,7 @@ impl Config {
             cluster: Cluster::default(),
             logins: Vec::new(),
             accounts: BTreeMap::new(),
+            subjects: BTreeMap::new(),
             no_auth_user: None,
             open_application_account: false,
             insecure_no_auth: false,
@@ -367,6 +371,7 @@ impl Config {
             let why = format!("expected at most {} with JetStream", AccountOptions::MAX_COUNT);
             return Err(ServeError::setting("accounts", why));
         }
+        self.sharing()?;
         let mut names = BTreeSet::new();
         for (position, Login { credentials, .. }) in self.logins.iter().enumerate() {
             let why = match credentials {

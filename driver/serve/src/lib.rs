@@ -52,7 +52,10 @@ pub use config::websocket::WebSocket;
 pub use error::ServeError;
 pub use jetwake_import::{ImportError, Obstacle, Rehearsal};
 pub use jetwake_net::transport::tls::TlsFiles;
-pub use jetwake_router::{Limits, NATS_VERSION, Permissions, Role, Rules};
+pub use jetwake_router::{
+    AccountSubjects, Destination, Export, Import, Limits, Mapping, NATS_VERSION, Permissions,
+    ResponseType, Role, Rules, SharingKind,
+};
 pub use jetwake_tokio::disk::KeySources;
 pub use jetwake_tokio::settings::{Account, JetStream};
 pub use server::Server;

@@ -130,6 +130,7 @@ impl Server {
         }
         let mut router = Router::new(identity, limits, randomness::draw());
         router.run_without_node();
+        router.share(&config.sharing()?);
         let shared = Arc::new(Shared::new(router, gate));
         importer.attach(&shared);
 

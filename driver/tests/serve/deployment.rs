@@ -340,9 +340,8 @@ fn a_test_names_the_feature_or_the_guard_that_would_be_lost() {
     }
     for used in [
         "http_base_path: '/nats'",
-        "mappings { a: off }",
         "leafnodes { remotes: [{}] }",
-        "accounts { A { exports: [{ stream: a }] } }",
+        "accounts { A { limits { max_connections: 1 } } }",
         "websocket { jwt_cookie: a }",
     ] {
         test(used).fails(1, "does not support");

@@ -8,6 +8,7 @@ mod cluster;
 mod deployment;
 mod guests;
 mod operators;
+mod sharing;
 mod single;
 #[path = "../support/mod.rs"]
 mod support;

@@ -15,6 +15,7 @@ use crate::accounts::Space;
 use crate::connection::Peer;
 use crate::forward::Origin;
 use crate::frame::{Audience, Routed};
+use crate::imports::{self, Requester};
 use crate::protocol::{AUTHORIZATION, MALFORMED, Message};
 use crate::{Connection, ConnectionId, Router};
 
@@ -103,7 +104,9 @@ impl Router {
             // A slow operator must not pause the client that the event is about.
             let pressure = take(&mut self.congestion.pressure);
             let (space, audience) = (Space::System, Audience::Clients);
-            self.forward(Origin::Node(None), &Routed { space, to, audience, message });
+            let (origin, event) = (Origin::Node(None), &Routed { space, to, audience, message });
+            self.forward(origin, event);
+            imports::cross(self, Requester::server(origin, event), event);
             self.congestion.pressure = pressure;
         }
     }

@@ -73,7 +73,43 @@ fn errors_name_the_line_and_the_key_but_no_secret() {
             "accounts { A { jetstream { max_mem: -1\nmax_file: on } } }",
             ":2: accounts.A.jetstream.max_file: expected a whole number",
         ),
-        ("accounts { A { imports: [a] } }", "accounts.A.imports: `jetwake serve` does not support"),
+        ("accounts { A { imports: [a] } }", "accounts.A.imports: expected a block"),
+        ("accounts { A { exports: [{ stream: a, service: a }] } }", "either a stream or a service"),
+        ("accounts { A { exports: [{ stream: a, response: stream }] } }", "only a service has"),
+        (
+            "accounts { A { exports: [{ service: a, latency: b }] } }",
+            "exports.latency: jetwake sends no",
+        ),
+        (
+            "accounts { A { exports: [\n{ stream: a, accounts: [B] }] } }",
+            ":2: accounts.A.exports: there is no account \"B\"",
+        ),
+        (
+            "accounts { A { exports: [{ stream: 'a.b', account_token_position: 2 }] } }",
+            "expected `*` as token 2",
+        ),
+        (
+            "accounts { A {}, B { imports: [\n{ stream: { account: A, subject: a } }] } }",
+            ":2: accounts.B.imports: account \"A\" exports no stream \"a\" to account \"B\"",
+        ),
+        (
+            "accounts { A { exports: [{ service: a }], imports: [{ service: { account: B, subject: a } }] }\n\
+             B { exports: [{ service: a }], imports: [{ service: { account: A, subject: a } }] } }",
+            ":1: accounts.A.imports: the import of \"a\" forms a cycle",
+        ),
+        (
+            "accounts { $SYS { exports: [{ service: '>' }] }, A { imports: [{ service: { account: '$SYS', subject: '>' } }] } }",
+            "does not answer the system account's requests",
+        ),
+        (
+            "mappings { a: b\n'c.*': '{{wildcard(2)}}' }",
+            ":2: mappings.c.*: \"{{wildcard(2)}}\": invalid mapping",
+        ),
+        (
+            "maps { a: [{ dest: b, weight: 60 }, { dest: c, weight: '41%' }] }",
+            "add up to more than 100",
+        ),
+        ("mappings { a: { dest: b } }", "expected a destination and a weight"),
         ("accounts { $SYS { jetstream: on } }", "the system account cannot have JetStream"),
         ("accounts { $G { jetstream { max_streams: 1 } } }", "with the server's limits"),
         ("write_deadline: '1M'", ":1: write_deadline: expected a duration"),

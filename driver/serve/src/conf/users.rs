@@ -9,6 +9,7 @@ use jetwake_router::{Permissions, Role, Rules};
 use jetwake_tokio::settings::Account;
 
 use super::account::account_jetstream;
+use super::sharing;
 use super::tls::{refuse_if_on, timeout};
 use super::values::{Block, Setting};
 use crate::config::access::ConnectionType;
@@ -47,6 +48,7 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
         refuse_if_on(&mut block, "proxy_required", NO_PROXIES)?;
         block.finish();
     }
+    sharing::mappings(GLOBAL, top, config)?;
     let system = top.take("system_account system")?;
     let system_name = system.as_ref().map_or(Ok("$SYS".into()), Setting::text)?;
     let (mut has_system, mut names) = (false, BTreeSet::new());
@@ -59,6 +61,9 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
     let listed = listed.map(|it| it.text()).collect::<Result<Vec<_>>>()?;
     names.extend(listed.iter().map(String::as_str));
     has_system |= listed.contains(&system_name);
+    for name in &listed {
+        config.subjects.entry(name.clone()).or_default();
+    }
     let accounts = accounts.filter(Setting::is_block).map(|it| it.block()).transpose()?;
     for (name, setting) in accounts.iter().flat_map(Block::rest) {
         if !names.insert(name) {
@@ -83,7 +88,9 @@ fn account(name: &str, role: Role, setting: &Setting<'_>, config: &mut Config) -
     let mut block = setting.block()?;
     // It identifies the account only to imports and auth callout.
     block.ignore("nkey");
-    block.allow_unused("exports imports mappings maps limits");
+    block.allow_unused("limits");
+    sharing::exports_and_imports(name, &mut block, config)?;
+    sharing::mappings(name, &mut block, config)?;
     let is_named = role == Role::Application && name != GLOBAL;
     match block.get("jetstream", account_jetstream)? {
         _ if name.is_empty() => return Err(setting.error(ACCOUNT_NAME)),

@@ -24,7 +24,7 @@ impl Server {
         needing_restart(&self.started, config)
     }
 
-    /// Applies new accounts, users, permissions, certificates, limits, peers and the cluster's name. Clients
+    /// Applies new accounts, imports, mappings, users, permissions, certificates, limits, peers and the cluster's name. Clients
     /// that may no longer log in are disconnected, and subscriptions that are no longer allowed end. Blocks
     /// while it reads the certificates.
     ///
@@ -39,7 +39,7 @@ impl Server {
         let mut current = self.current();
         let admitted = self.admit(&current, config)?;
         let (pending, config) = (self.needing_restart(config)?, &admitted);
-        let gate = Gate::new(config)?;
+        let (gate, sharing) = (Gate::new(config)?, config.sharing()?);
         let identity = self.shared.with(|state| state.router.identity().clone());
         let (identity, limits) = self.addresses.describe(config, &gate, identity)?;
         // Other servers may still publish to a removed account, so it keeps its limits.
@@ -67,6 +67,7 @@ impl Server {
             state.settings.extend(events);
             let replaced = self.shared.gate.send_replace(Arc::new(gate));
             state.router.reconfigure(identity, limits);
+            state.router.share(&sharing);
             replaced
         });
         self.monitoring.configure(config);
@@ -121,6 +122,7 @@ impl Server {
 
     async fn replace_backend(&mut self, mut config: Config) -> Result<(), ServeError> {
         let (importer, gate) = (Importer::prepare(&mut config, true)?, Gate::new(&config)?);
+        let sharing = config.sharing()?;
         self.backend.stop(&self.shared).await;
         let mut identity = self.shared.with(|state| state.router.identity().clone());
         (identity.jetstream, identity.domain) = (config.jetstream.is_some(), config.domain.clone());
@@ -128,6 +130,7 @@ impl Server {
         let _replaced = self.shared.with(|state| {
             let replaced = self.shared.gate.send_replace(Arc::new(gate));
             state.router.reconfigure(identity, limits);
+            state.router.share(&sharing);
             replaced
         });
         self.monitoring.switch(&config);

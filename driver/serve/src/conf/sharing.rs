@@ -1,0 +1,197 @@
+//! The keys `exports`, `imports` and `mappings` of an account. Upstream: `opts.go`.
+
+use jetwake::ids::PeerId;
+use jetwake_router::{Destination, Export, Import, Mapping, ResponseType, SharingKind};
+
+use super::Result;
+use super::values::{Block, Setting};
+use crate::config::Config;
+use crate::config::sharing::place;
+
+const ONLY_SERVICES: &str = "only a service has this key";
+const ONLY_STREAMS: &str = "only a stream has this key";
+
+/// The accounts whose hashes a subject may name.
+#[derive(Clone, Copy)]
+struct Names<'a> {
+    own: &'a str,
+    exporter: Option<&'a str>,
+}
+
+impl Names<'_> {
+    /// Reads a subject, and replaces the functions `account-hash` and `account-hash-import`.
+    fn subject(self, setting: &Setting<'_>) -> Result<String> {
+        self.expand(&setting.text()?).map_err(|why| setting.error(why))
+    }
+
+    fn expand(self, subject: &str) -> std::result::Result<String, String> {
+        let expand = |token: &str| {
+            let name = match &*token.split_whitespace().collect::<String>().to_lowercase() {
+                "{{account-hash()}}" => Some(self.own),
+                "{{account-hash-import()}}" => self.exporter,
+                other if other.starts_with("{{account-hash") => None,
+                _ => return Ok(token.into()),
+            };
+            let hash = name.map(|name| PeerId::from_name(name).to_string());
+            hash.ok_or_else(|| format!("the function {token:?} is not available here"))
+        };
+        let tokens: std::result::Result<Vec<String>, String> =
+            subject.split('.').map(expand).collect();
+        Ok(tokens?.join("."))
+    }
+}
+
+/// Reads the exports and imports in the block of an account.
+pub(super) fn exports_and_imports(
+    name: &str,
+    block: &mut Block<'_>,
+    config: &mut Config,
+) -> Result<()> {
+    let names = Names { own: name, exporter: None };
+    let subjects = config.subjects.entry(name.into()).or_default();
+    for item in block.take("exports")?.iter().flat_map(Setting::items) {
+        item.note(&mut config.places, place(name, "exports", subjects.exports.len()));
+        subjects.exports.extend(item.reading.attempt(|| export(&item, names)));
+    }
+    for item in block.take("imports")?.iter().flat_map(Setting::items) {
+        item.note(&mut config.places, place(name, "imports", subjects.imports.len()));
+        subjects.imports.extend(item.reading.attempt(|| import(&item, names)));
+    }
+    Ok(())
+}
+
+/// Reads the mappings in the block of an account, or at the top for the global one.
+pub(super) fn mappings(name: &str, block: &mut Block<'_>, config: &mut Config) -> Result<()> {
+    let Some(block) = block.get("mappings maps", Setting::block)? else { return Ok(()) };
+    let names = Names { own: name, exporter: None };
+    let mappings = &mut config.subjects.entry(name.into()).or_default().mappings;
+    for (source, setting) in block.rest() {
+        setting.note(&mut config.places, place(name, "mappings", mappings.len()));
+        mappings.extend(setting.reading.attempt(|| mapping(source, &setting, names)));
+    }
+    Ok(())
+}
+
+/// The one of the keys `stream` and `service` that a block has.
+fn kind<'a>(setting: &Setting<'_>, block: &mut Block<'a>) -> Result<(SharingKind, Setting<'a>)> {
+    match (block.take("stream")?, block.take("service")?) {
+        (Some(stream), None) => Ok((SharingKind::Stream, stream)),
+        (None, Some(service)) => Ok((SharingKind::Service, service)),
+        _ => Err(setting.error("expected either a stream or a service")),
+    }
+}
+
+/// Takes a key that only one kind has.
+fn take_if<'a>(
+    block: &mut Block<'a>,
+    names: &str,
+    applies: bool,
+    why: &str,
+) -> Result<Option<Setting<'a>>> {
+    match block.take(names)? {
+        Some(setting) if !applies => Err(setting.error(why)),
+        found => Ok(found),
+    }
+}
+
+fn export(setting: &Setting<'_>, names: Names<'_>) -> Result<Export> {
+    let mut block = setting.block()?;
+    let (kind, subject) = kind(setting, &mut block)?;
+    let mut export = Export::new(kind, names.subject(&subject)?);
+    if let Some(list) = block.take("accounts")? {
+        let accounts = list.items().iter().map(Setting::text).collect::<Result<Vec<_>>>()?;
+        if accounts.is_empty() {
+            list.warn("found an empty list, so every account may import this");
+        }
+        export.accounts = Some(accounts).filter(|accounts| !accounts.is_empty());
+    }
+    if let Some(position) = block.take("account_token_position")? {
+        let number =
+            position.number()?.ok_or_else(|| position.error("expected a position from 1"))?;
+        export.account_token_position = Some(number).filter(|number| *number > 0);
+    }
+    let mut of_service =
+        |names| take_if(&mut block, names, kind == SharingKind::Service, ONLY_SERVICES);
+    if let Some(setting) = of_service("response_type response")? {
+        export.response_type = match &*setting.text()?.to_lowercase() {
+            "single" | "singleton" => ResponseType::Single,
+            "stream" | "chunk" | "chunked" => ResponseType::Stream,
+            _ => return Err(setting.error("expected singleton, stream or chunked")),
+        };
+    }
+    if let Some(setting) =
+        of_service("response_threshold threshold response_max_time response_time")?
+    {
+        let threshold = Some(setting.duration()?).filter(|threshold| !threshold.is_zero());
+        export.response_threshold = threshold.unwrap_or(export.response_threshold);
+    }
+    if let Some(setting) = of_service("allow_trace")? {
+        export.allow_trace = setting.boolean()?;
+    }
+    if let Some(setting) = of_service("latency")? {
+        return Err(
+            setting.error("jetwake sends no reports of a service's latency: remove this key")
+        );
+    }
+    block.finish();
+    Ok(export)
+}
+
+fn import(setting: &Setting<'_>, names: Names<'_>) -> Result<Import> {
+    let mut block = setting.block()?;
+    let (kind, origin) = kind(setting, &mut block)?;
+    let mut inner = origin.block()?;
+    let (Some(account), Some(subject)) = (inner.take("account")?, inner.take("subject")?) else {
+        return Err(origin.error("expected an account and a subject"));
+    };
+    inner.finish();
+    let account = account.text()?;
+    let names = Names { exporter: Some(&account), ..names };
+    let mut import = Import::new(kind, &account, names.subject(&subject)?);
+    let mut text = |key| block.take(key)?.map(|setting| names.subject(&setting)).transpose();
+    let (to, prefix) = (text("to")?, text("prefix")?);
+    // As in nats-server, a service ignores a prefix.
+    import.to = match prefix.filter(|prefix| !prefix.is_empty() && kind == SharingKind::Stream) {
+        None => to.filter(|to| !to.is_empty()),
+        Some(_) if to.is_some() => return Err(setting.error("expected either a prefix or `to`")),
+        Some(prefix) if prefix.split('.').any(|token| token == "*" || token == ">") => {
+            return Err(setting.error("expected a prefix without wildcards"));
+        }
+        Some(prefix) => {
+            Some(format!("{}.{}", prefix.strip_suffix('.').unwrap_or(&prefix), import.subject))
+        }
+    };
+    block.set("share", &mut import.share, Setting::boolean)?;
+    if let Some(setting) =
+        take_if(&mut block, "allow_trace", kind == SharingKind::Stream, ONLY_STREAMS)?
+    {
+        import.allow_trace = setting.boolean()?;
+    }
+    block.finish();
+    Ok(import)
+}
+
+fn mapping(source: &str, setting: &Setting<'_>, names: Names<'_>) -> Result<Mapping> {
+    let mut mapping = Mapping::default();
+    mapping.source = names.expand(source).map_err(|why| setting.error(why))?;
+    if setting.text().is_ok() {
+        mapping.destinations.push(Destination::new(names.subject(setting)?));
+        return Ok(mapping);
+    }
+    for item in setting.items() {
+        let mut block = item.block()?;
+        let (Some(subject), Some(weight)) =
+            (block.take("destination dest")?, block.take("weight")?)
+        else {
+            return Err(item.error("expected a destination and a weight"));
+        };
+        let mut destination = Destination::new(names.subject(&subject)?);
+        let percent =
+            weight.text()?.trim_end_matches('%').parse().ok().filter(|percent| *percent <= 100);
+        destination.weight = percent.ok_or_else(|| weight.error("expected 0 to 100 percent"))?;
+        destination.cluster = block.get("cluster", Setting::text)?;
+        block.finish();
+        mapping.destinations.push(destination);
+    }
+    Ok(mapping)
+}
