@@ -1,6 +1,7 @@
 //! Random differential tests of `jetwake serve` and nats-server. See `docs/differential.md`.
 
 mod configurations;
+mod imports;
 mod limits;
 mod routing;
 

@@ -169,3 +169,8 @@ fn a_server_is_replaced_under_both_names() {
 fn a_cluster_is_rescued() {
     follow(&["procedures/cluster", "procedures/rescue"]);
 }
+
+#[test]
+fn two_accounts_share_a_stream() {
+    follow(&["procedures/share"]);
+}
