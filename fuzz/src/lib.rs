@@ -8,6 +8,8 @@
 
 pub mod checks;
 #[cfg(feature = "driver")]
+pub mod claims;
+#[cfg(feature = "driver")]
 pub mod conf;
 pub mod documents;
 #[cfg(feature = "driver")]

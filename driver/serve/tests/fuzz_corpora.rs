@@ -1,5 +1,7 @@
 //! Replays the committed inputs of the fuzz targets for the drivers and tools.
 
+#[path = "../../../fuzz/src/claims.rs"]
+pub mod claims;
 #[path = "../../../fuzz/src/conf.rs"]
 pub mod conf;
 #[path = "../../../fuzz/src/driver.rs"]
@@ -22,7 +24,8 @@ mod transport;
 #[test]
 fn every_committed_input_passes_its_check() {
     for (target, check) in [
-        ("certificates", driver::certificates as fn(&[u8])),
+        ("auth_claims", claims::response as fn(&[u8])),
+        ("certificates", driver::certificates),
         ("disk_format_2", format_2::convert),
         ("frame", frames::frame),
         ("listener", listener::input),

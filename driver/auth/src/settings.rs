@@ -1,0 +1,71 @@
+//! Decides which logins go to the callout service, and who may use its subjects. Upstream:
+//! `processClientOrLeafAuthentication` in `auth.go`.
+
+use jetwake_router::Permissions;
+
+use crate::key::PublicKey;
+
+/// The subject on which the service gets its requests.
+pub const CALLOUT_SUBJECT: &str = "$SYS.REQ.USER.AUTH";
+/// The first tokens of the subjects on which it responds.
+pub const CALLOUT_INBOX: &str = "$SYS._INBOX";
+/// The name of the global account.
+pub const GLOBAL_ACCOUNT: &str = "$G";
+
+/// The block `auth_callout` of a configuration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CalloutSettings {
+    /// The account key that signs the service's tokens.
+    pub issuer: PublicKey,
+    /// The account in which the service listens.
+    pub account: String,
+    /// The names or nkeys of the configured users with which the service logs in.
+    pub auth_users: Vec<String>,
+    /// The service's curve key, if requests are encrypted.
+    pub xkey: Option<PublicKey>,
+    /// The accounts whose configured users are delegated too. Empty means all.
+    pub allowed_accounts: Vec<String>,
+}
+
+/// The party that decides about a login.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verifier {
+    /// The server checks the configured credentials.
+    Server,
+    /// The server admits a client with the configured credentials, and delegates any other.
+    ServerThenService,
+    /// The service decides, even if the credentials are the configured ones.
+    Service,
+}
+
+impl CalloutSettings {
+    /// The verifier for a client that names this configured user. The service gets all other clients.
+    pub fn verifier(&self, user: &str, account: &str) -> Verifier {
+        let is_delegated = account == GLOBAL_ACCOUNT
+            || self.allowed_accounts.is_empty()
+            || self.allowed_accounts.iter().any(|allowed| allowed == account);
+        match (self.is_auth_user(user), is_delegated) {
+            (true, _) => Verifier::Server,
+            (false, false) => Verifier::ServerThenService,
+            (false, true) => Verifier::Service,
+        }
+    }
+
+    fn is_auth_user(&self, user: &str) -> bool {
+        !user.is_empty() && self.auth_users.iter().any(|name| name == user)
+    }
+
+    /// Keeps a user away from the requests, which carry passwords, and from their responses. `login` is
+    /// the name of the configured user whose credentials the server itself has checked, if any.
+    pub fn confine(&self, login: Option<&str>, account: &str, permissions: &mut Permissions) {
+        if account != self.account {
+            return;
+        }
+        permissions.publish.deny.push(CALLOUT_SUBJECT.into());
+        if !login.is_some_and(|user| self.is_auth_user(user)) {
+            let responses = format!("{CALLOUT_INBOX}.>");
+            permissions.publish.deny.push(responses.clone());
+            permissions.subscribe.deny.extend([CALLOUT_SUBJECT.into(), responses]);
+        }
+    }
+}

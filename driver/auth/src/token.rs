@@ -1,0 +1,103 @@
+//! The envelope of all claims: a JWT that an nkey has signed. Upstream: `decoder.go` and `claims.go`.
+
+use std::time::Duration;
+
+use base64::Engine;
+use base64::alphabet::URL_SAFE;
+use base64::engine::GeneralPurpose;
+use base64::engine::general_purpose::NO_PAD;
+use jetwake::Time;
+
+use crate::json::{Document, Fields};
+use crate::key::{KeyKind, PublicKey, SigningKey};
+use crate::refusal::{Refusal, require};
+
+/// Maximum bytes of a token, as in nats-server.
+pub(crate) const MAX_TOKEN: usize = 1 << 20;
+/// The newest version of claims.
+pub(crate) const VERSION: i64 = 2;
+const HEADER: &str = r#"{"typ":"JWT","alg":"ed25519-nkey"}"#;
+/// Go ignores the unused bits of the last digit.
+const BASE64: GeneralPurpose =
+    GeneralPurpose::new(&URL_SAFE, NO_PAD.with_decode_allow_trailing_bits(true));
+
+pub(crate) fn unix_seconds(time: Time) -> i64 {
+    time.as_timestamp() / 1_000_000_000
+}
+
+impl SigningKey {
+    /// Signs the JSON of claims, and returns their JWT.
+    pub fn issue(&self, claims: &[u8]) -> String {
+        let signed = format!("{}.{}", BASE64.encode(HEADER), BASE64.encode(claims));
+        format!("{signed}.{}", BASE64.encode(self.pair.sign(signed.as_bytes())))
+    }
+}
+
+/// Claims with a valid signature of their issuer. Whether that issuer is trusted is yet to be checked.
+pub(crate) struct Token {
+    document: Document,
+    pub(crate) issuer: PublicKey,
+    pub(crate) version: i64,
+}
+
+impl Token {
+    /// Reads claims of the type `expected`, which a key of the kind `signer` must have issued.
+    pub(crate) fn decode(token: &[u8], expected: &str, signer: KeyKind) -> Result<Self, Refusal> {
+        require(token.len() <= MAX_TOKEN, "it is larger than 1 MiB")?;
+        let parts: Vec<_> = token.splitn(4, |byte| *byte == b'.').collect();
+        let [header, payload, signature] = parts[..] else {
+            return Err(Refusal::new("expected a JWT, which has three parts"));
+        };
+        check_header(Document::parse(&decode_part(header)?)?.fields())?;
+        let document = Document::parse(&decode_part(payload)?)?;
+        let (claims, nats) = (document.fields(), document.fields().object("nats")?);
+        let current = (nats.text("type")?, nats.integer("version")?);
+        // Version 1 has its type at the top, and does not sign the header.
+        let (found, version) = match claims.text("type")? {
+            "" => current,
+            found => (found, 1),
+        };
+        if found != expected {
+            return Err(Refusal::quoting(&format!("expected the type {expected}, found"), found));
+        }
+        require(version <= VERSION, "its version is newer than 2")?;
+        let signed = if version < 2 { payload } else { &token[..header.len() + 1 + payload.len()] };
+        let issuer = PublicKey::parse(signer, claims.text("iss")?)
+            .ok_or_else(|| Refusal::new("iss: expected the public key of the right kind"))?;
+        require(issuer.has_signed(signed, &decode_part(signature)?), "its signature is invalid")?;
+        // These have no effect, but nats-server refuses a wrong type.
+        claims.text("jti")?;
+        claims.text("name")?;
+        claims.integer("iat")?;
+        nats.texts("tags")?;
+        Ok(Self { document, issuer, version })
+    }
+
+    pub(crate) const fn claims(&self) -> Fields<'_> {
+        self.document.fields()
+    }
+
+    /// Checks `nbf` and `exp`. Returns the time until the claims expire, if they do.
+    pub(crate) fn check_validity(&self, now: Time) -> Result<Option<Duration>, Refusal> {
+        let (expires, now) = (self.claims().integer("exp")?, unix_seconds(now));
+        require(expires <= 0 || now <= expires, "it has expired")?;
+        require(self.claims().integer("nbf")? <= now, "it is not yet valid")?;
+        let seconds = expires.saturating_sub(now).try_into().unwrap_or(0);
+        Ok((expires != 0).then_some(Duration::from_secs(seconds)))
+    }
+}
+
+fn check_header(header: Fields<'_>) -> Result<(), Refusal> {
+    require(header.text("typ")?.eq_ignore_ascii_case("JWT"), "typ: expected JWT")?;
+    let algorithm = header.text("alg")?;
+    match &*algorithm.to_ascii_lowercase() {
+        "ed25519" | "ed25519-nkey" => Ok(()),
+        _ => Err(Refusal::quoting("alg: expected ed25519-nkey, found", algorithm)),
+    }
+}
+
+/// Like Go, it skips line ends, such as the one that a script prints after a token.
+fn decode_part(part: &[u8]) -> Result<Vec<u8>, Refusal> {
+    let digits: Vec<_> = part.iter().copied().filter(|byte| !b"\r\n".contains(byte)).collect();
+    BASE64.decode(digits).map_err(|_| Refusal::new("expected a JWT, found invalid base64"))
+}
