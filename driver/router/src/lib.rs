@@ -28,6 +28,7 @@ mod access;
 mod accounts;
 mod arrival;
 mod barrier;
+pub mod callout;
 mod client;
 mod congestion;
 mod connection;

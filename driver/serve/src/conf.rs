@@ -2,6 +2,7 @@
 //! as having no effect. A key that guards something is never among the last.
 
 mod account;
+mod callout;
 mod cluster;
 mod jetstream;
 mod sharing;

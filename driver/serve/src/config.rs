@@ -1,6 +1,7 @@
 //! The configuration of a server, and the checks that keep an open server from being exposed.
 
 pub(crate) mod access;
+pub(crate) mod callout;
 pub(crate) mod cluster;
 pub(crate) mod keys;
 pub(crate) mod notes;
@@ -22,6 +23,7 @@ use jetwake_tokio::settings::{
 };
 
 pub(crate) use self::access::{ClientTls, Credentials, Login};
+use self::callout::AuthCallout;
 use self::cluster::Cluster;
 use self::keys::FileKeys;
 use self::notes::{Note, OR_NATS_DEFAULTS};
@@ -131,6 +133,8 @@ pub struct Config {
     pub(crate) idle_jetstream: Option<JetStream>,
     /// The name of the system account, if a file has it among its accounts.
     pub(crate) system_account: Option<String>,
+    /// The service to which a file delegates logins, if any.
+    pub(crate) auth_callout: Option<AuthCallout>,
     /// The place at which a file has listed users.
     pub(crate) users_listed: Option<String>,
     /// The file, line and full key of the settings that [`check`](Self::check) may refuse. A login is
@@ -189,6 +193,7 @@ impl Config {
             keys: FileKeys::default(),
             idle_jetstream: None,
             system_account: None,
+            auth_callout: None,
             users_listed: None,
             places: BTreeMap::new(),
             notes: Vec::new(),
@@ -252,10 +257,16 @@ impl Config {
         Ok(())
     }
 
+    /// Whether there are users: in the configuration, or at a callout service.
+    pub(crate) const fn has_logins(&self) -> bool {
+        !self.logins.is_empty() || self.auth_callout.is_some()
+    }
+
     /// Whether clients need no credentials, although no `no_auth_user` says so.
     pub(crate) fn is_open(&self) -> bool {
-        self.logins.is_empty()
-            || self.open_application_account && self.logins.iter().all(|it| it.role == Role::System)
+        let has_only_operators = self.logins.iter().all(|login| login.role == Role::System);
+        self.auth_callout.is_none()
+            && (self.logins.is_empty() || self.open_application_account && has_only_operators)
     }
 
     /// Whether only the users of the system account may operate the servers, even if there are no users.
@@ -306,8 +317,14 @@ impl Config {
         let is_reachable = self.jetstream.is_some() || self.is_clustered();
         let with: Vec<_> = self.accounts.keys().filter(|_| is_reachable).cloned().collect();
         let named = self.logins.iter().filter(|it| it.role != Role::System).map(|it| &it.account);
-        let without: BTreeSet<_> =
-            named.filter(|it| !it.is_empty() && !with.contains(it)).cloned().collect();
+        let of_callout = self.callout_accounts().into_iter().map(String::from);
+        let of_callout =
+            of_callout.filter(|name| name != GLOBAL && name != self.system_account_name());
+        let without: BTreeSet<_> = named
+            .cloned()
+            .chain(of_callout)
+            .filter(|name| !name.is_empty() && !with.contains(name))
+            .collect();
         (with, without.into_iter().collect())
     }
 
@@ -372,6 +389,7 @@ impl Config {
             return Err(ServeError::setting("accounts", why));
         }
         self.sharing()?;
+        self.check_callout()?;
         let mut names = BTreeSet::new();
         for (position, Login { credentials, .. }) in self.logins.iter().enumerate() {
             let why = match credentials {

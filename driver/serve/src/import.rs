@@ -48,10 +48,12 @@ fn add_accounts(config: &mut Config, names: impl Iterator<Item = String>) -> Vec
             continue;
         } else if !AccountOptions::is_valid_name(&name) {
             ACCOUNT_NAME
-        } else if config.logins.iter().any(|login| login.account == name) {
+        } else if config.logins.iter().any(|login| login.account == name)
+            || config.callout_accounts().contains(&*name)
+        {
             "expected that it has JetStream"
         } else {
-            if !config.logins.is_empty() {
+            if config.has_logins() {
                 tracing::warn!(target: LOG, "nats-server's store has streams of the account {name:?}, which the configuration lacks: no client can use them");
             }
             config.accounts.entry(name).or_default();

@@ -20,6 +20,7 @@
 
 mod aside;
 mod backend;
+mod callout;
 mod conf;
 mod config;
 mod drain;

@@ -6,13 +6,15 @@ use std::time::Duration;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use jetwake::Time;
 use jetwake::sorted::SortedMap;
+use jetwake_auth::{ConnectOptions, Verifier};
 use jetwake_net::randomness;
 use jetwake_router::{Connect, Role, User};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::callout::terms::Terms;
 use crate::config::access::ConnectionType;
-use crate::config::{Config, Credentials, Login};
+use crate::config::{Config, Credentials, GLOBAL, Login};
 use crate::error::ServeError;
 use crate::secrets::Claim;
 use crate::shared::wall_clock;
@@ -34,6 +36,10 @@ pub(crate) struct Gate {
     pub(crate) websocket: Option<Arc<WebSocketGate>>,
     /// The user of clients without credentials, if they are admitted.
     anonymous: Option<Arc<User>>,
+    /// The position of the login that `no_auth_user` names.
+    no_auth_user: Option<usize>,
+    /// The terms of auth callout, in the gate of the standard listener.
+    pub(crate) callout: Option<Arc<Terms>>,
     pub(crate) tls: Option<Arc<Tls>>,
     /// The same certificates for the monitoring port, which asks for none of its clients.
     pub(crate) monitor_tls: Option<Arc<Tls>>,
@@ -71,6 +77,14 @@ pub(crate) fn maps_certificates(config: &Config) -> bool {
         && (has_only_operators || config.logins.iter().any(is_mapped))
 }
 
+fn account_of(user: &User) -> &str {
+    if user.account.is_empty() { GLOBAL } else { &user.account }
+}
+
+fn is_given(field: &Option<String>) -> bool {
+    field.as_ref().is_some_and(|text| !text.is_empty())
+}
+
 /// Whether a user has no password, although it is not the one for clients without credentials.
 fn has_only_a_name(config: &Config, login: &Login) -> bool {
     matches!(&login.credentials, Credentials::Password { user, password }
@@ -95,6 +109,7 @@ impl Gate {
         let mapping =
             view.as_ref().is_some_and(maps_certificates).then_some(ConnectionType::WebSocket);
         let mut gate = Self::for_listener(config, ConnectionType::Standard, mapping)?;
+        gate.callout = Terms::new(config).map(Arc::new);
         if config.http_has_tls {
             let refuse = |why: String| config.refuse("https", why);
             let mut tls = config.tls.clone().ok_or_else(|| refuse("needs a tls block".into()))?;
@@ -135,15 +150,23 @@ impl Gate {
             let mut user = User::default();
             (user.name, user.role) = (login.credentials.name().into(), login.role);
             (user.account, user.permissions) = (login.account.clone(), login.permissions.clone());
+            if let Some(callout) = config.callout_settings() {
+                let account = account_of(&user).to_owned();
+                callout.confine(Some(&user.name), &account, &mut user.permissions);
+            }
             let is_valid = login.allows(kind) && (maps || !needs_certificate(login));
             (login.credentials.clone(), is_valid.then(|| Arc::new(user)))
         };
         let logins: Vec<_> = config.logins.iter().map(user).collect();
+        let no_auth_user = config.no_auth_user.as_ref().filter(|name| !name.is_empty());
+        let no_auth_user = no_auth_user
+            .and_then(|name| logins.iter().position(|(credentials, _)| credentials.name() == name));
         let anonymous = if let Some(name) = &config.no_auth_user {
-            let named = logins.iter().find(|(it, _)| it.name() == name && !name.is_empty());
             let unknown = || config.refuse("no_auth_user", format!("there is no user {name:?}"));
-            named.ok_or_else(unknown)?.1.clone()
-        } else if config.logins.iter().all(|login| login.role == Role::System) {
+            logins[no_auth_user.ok_or_else(unknown)?].1.clone()
+        } else if config.auth_callout.is_none()
+            && config.logins.iter().all(|login| login.role == Role::System)
+        {
             // As in nats-server, a system account alone does not close the global one.
             let mut user = User::default();
             let operates = logins.is_empty() && !config.reserves_operations();
@@ -171,6 +194,8 @@ impl Gate {
             names,
             websocket: None,
             anonymous: anonymous.filter(|_| !maps),
+            no_auth_user,
+            callout: None,
             tls,
             monitor_tls: None,
             write_deadline: config.write_deadline,
@@ -216,7 +241,8 @@ impl Gate {
         let mut users = self
             .all()
             .flat_map(|it| it.logins.iter().flat_map(|(_, user)| user).chain(&it.anonymous));
-        users.any(|user| user.role != Role::System && user.account.is_empty())
+        self.callout.is_some()
+            || users.any(|user| user.role != Role::System && user.account.is_empty())
     }
 
     /// A random text for a new connection if a user has an nkey, and otherwise an empty one.
@@ -227,6 +253,68 @@ impl Gate {
         BASE64_URL_SAFE_NO_PAD.encode([(); 2].map(|()| randomness::draw().to_le_bytes()).concat())
     }
 
+    fn has_key(&self, connect: &Connect) -> bool {
+        self.has_keys && is_given(&connect.nkey)
+    }
+
+    fn is_anonymous(&self, connect: &Connect) -> bool {
+        let Connect { auth_token, user, pass, nkey, jwt, .. } = connect;
+        let has_credentials = [auth_token, user, pass, nkey, jwt].into_iter().any(is_given);
+        self.names.is_none() && (self.logins.is_empty() || !has_credentials)
+    }
+
+    /// The login that a client names. As in nats-server, it cannot fall back on other credentials.
+    fn named(
+        &self,
+        connect: &Connect,
+        proof: Option<&Proof>,
+    ) -> Option<&(Credentials, Option<Arc<User>>)> {
+        let name = connect.user.as_deref().filter(|_| self.has_passwords).unwrap_or_default();
+        let position = match &self.names {
+            _ if self.has_key(connect) => *self.positions.get(connect.nkey.as_deref()?)?,
+            Some(names) => names.find(&proof?.certificate()?)?,
+            None if self.is_anonymous(connect) => self.no_auth_user?,
+            None => *self.positions.get(name)?,
+        };
+        self.logins.get(position)
+    }
+
+    /// The party that decides about a client of either listener. With a callout, this removes the
+    /// client's JWT, as nats-server does outside operator mode.
+    pub(crate) fn verifier(&self, evidence: &Evidence, connect: &mut Connect) -> Verifier {
+        let Some(terms) = &self.callout else { return Verifier::Server };
+        connect.jwt = None;
+        match self.of(evidence).named(connect, evidence.proof.as_ref()) {
+            Some((credentials, user)) => {
+                let account = user.as_deref().map_or(GLOBAL, account_of);
+                terms.settings.verifier(credentials.name(), account)
+            }
+            None => Verifier::Service,
+        }
+    }
+
+    /// Adds the user that a certificate or `no_auth_user` implies, which nats-server shows a callout
+    /// service as if the client had sent it.
+    pub(crate) fn add_implied_user(
+        &self,
+        connect: &Connect,
+        proof: Option<&Proof>,
+        options: &mut ConnectOptions,
+    ) {
+        match self.named(connect, proof) {
+            Some((Credentials::Password { user, password }, _)) => {
+                options.user.clone_from(user);
+                if self.is_anonymous(connect) {
+                    options.pass.clone_from(password);
+                }
+            }
+            Some((Credentials::Nkey(key), _)) if self.is_anonymous(connect) => {
+                options.nkey.clone_from(key);
+            }
+            _ => {}
+        }
+    }
+
     /// Finds the user that the credentials name, if any, and what the client must prove to become it.
     pub(crate) fn find(
         &self,
@@ -234,22 +322,13 @@ impl Gate {
         nonce: &str,
         proof: Option<&Proof>,
     ) -> Option<(Arc<User>, Claim)> {
-        let Connect { auth_token, user, pass, nkey, sig, jwt, .. } = connect;
-        let [token, name, password, key, signature, jwt] =
-            [auth_token, user, pass, nkey, sig, jwt].map(|it| it.as_deref().unwrap_or_default());
-        let has_key = self.has_keys && !key.is_empty();
-        // As in nats-server, a client that names a user cannot fall back on other credentials.
-        let position = match &self.names {
-            _ if has_key => *self.positions.get(key)?,
-            Some(names) => names.find(&proof?.certificate()?)?,
-            None if self.logins.is_empty()
-                || [token, name, password, key, jwt].iter().all(|it| it.is_empty()) =>
-            {
-                return Some((self.anonymous.clone()?, Claim::Nothing));
-            }
-            None => *self.positions.get(if self.has_passwords { name } else { "" })?,
-        };
-        let (credentials, user) = &self.logins[position];
+        if self.is_anonymous(connect) {
+            return Some((self.anonymous.clone()?, Claim::Nothing));
+        }
+        let Connect { auth_token, pass, sig, .. } = connect;
+        let [token, password, signature] =
+            [auth_token, pass, sig].map(|field| field.as_deref().unwrap_or_default());
+        let ((credentials, user), has_key) = (self.named(connect, proof)?, self.has_key(connect));
         let claim = match credentials {
             Credentials::Nkey(key) if has_key => Claim::Signature {
                 key: key.clone(),

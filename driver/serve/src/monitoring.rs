@@ -74,6 +74,9 @@ impl Monitoring {
         let (dir, for_pages) = (config.data_dir().unwrap_or_default(), Arc::clone(shared));
         let system_user = config.logins.iter().find(|login| login.role == Role::System);
         let system_account = system_user.map(|it| it.account.clone()).filter(|it| !it.is_empty());
+        // A callout service may admit users to it, although the configuration lists none.
+        let for_callout = config.auth_callout.as_ref().and(config.system_account.clone());
+        let system_account = system_account.or(for_callout);
         let (settings, shown) = watch::channel(Settings::default());
         let mut about = About {
             id: shared.with(|state| state.router.identity().id.clone()),

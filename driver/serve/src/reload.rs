@@ -10,6 +10,7 @@ use jetwake_router::{Identity, Limits};
 use jetwake_tokio::settings::{JetStream, ServerConfig};
 
 use crate::config::Config;
+use crate::config::callout::AUTH_CALLOUT;
 use crate::error::ServeError;
 use crate::login::{Gate, maps_certificates};
 use crate::server::most_connections;
@@ -36,7 +37,7 @@ pub(crate) fn describe(
     let has_cluster = config.is_clustered() || config.cluster.name.is_some();
     identity.cluster = if has_cluster { config.cluster_name().into() } else { String::new() };
     identity.advertise = config.advertised(address.ip(), address.port());
-    identity.checks_logins = !config.logins.is_empty() || maps_certificates(config);
+    identity.checks_logins = config.has_logins() || maps_certificates(config);
     identity.reserves_operations = config.reserves_operations();
     identity.auth_required = !gate.admits_anonymous();
     identity.tls_required = config.requires_tls();
@@ -47,7 +48,10 @@ pub(crate) fn describe(
     limits.max_payload = config.max_payload();
     limits.route_silence = config.route_silence();
     limits.auth_timeout += config.tls.as_ref().map_or(Duration::ZERO, |tls| tls.delay());
-    limits.max_connections = limits.max_connections.min(most_connections());
+    // The server's own client for a callout takes no other's place.
+    let own_clients = usize::from(config.auth_callout.is_some());
+    limits.max_connections =
+        limits.max_connections.min(most_connections()).saturating_add(own_clients);
     Ok((identity, limits))
 }
 
@@ -55,7 +59,7 @@ pub(crate) fn describe(
 pub(crate) fn check_stays_closed(old: &Config, new: &Config) -> Result<(), ServeError> {
     let verifies = Config::requires_certificates;
     let opens = new.is_open() && (!old.is_open() || verifies(old) && !verifies(new))
-        || new.logins.is_empty() && !old.logins.is_empty();
+        || !new.has_logins() && old.has_logins();
     if opens && (old.insecure_no_auth || !new.insecure_no_auth) {
         let why =
             "clients would no longer need credentials; if that is intended, restart the server";
@@ -64,7 +68,8 @@ pub(crate) fn check_stays_closed(old: &Config, new: &Config) -> Result<(), Serve
     Ok(())
 }
 
-/// Refuses a reload that changes who the anonymous clients or the operators are. Upstream: `diffOptions`.
+/// Refuses a reload that changes who the anonymous clients, the operators or the callout service are.
+/// Upstream: `diffOptions`.
 pub(crate) fn check_same_identities(old: &Config, new: &Config) -> Result<(), ServeError> {
     let is_listed = |name: &String| new.logins.iter().any(|it| it.credentials.name() == name);
     let is_removed = new.no_auth_user.is_none() && !old.no_auth_user.iter().any(is_listed);
@@ -72,6 +77,8 @@ pub(crate) fn check_same_identities(old: &Config, new: &Config) -> Result<(), Se
         "no_auth_user"
     } else if old.system_account_name() != new.system_account_name() {
         "system_account"
+    } else if old.callout_settings() != new.callout_settings() {
+        AUTH_CALLOUT
     } else {
         return Ok(());
     };

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::LOG;
 use crate::backend::{Backend, Reports};
+use crate::callout::{Service, link};
 use crate::config::Config;
 use crate::drain::{SHUTDOWN, close_all, drain};
 use crate::error::ServeError;
@@ -120,7 +121,11 @@ impl Server {
         let addresses = listeners.addresses;
         let mut identity = Identity::default();
         let id = [(); 5].map(|()| randomness::draw().to_le_bytes()).concat();
-        identity.id = format!("N{}", &BASE32_NOPAD.encode(&id)[..55]);
+        let (callout, questions) = Service::new(&config)?.unzip();
+        identity.id = match &callout {
+            Some(service) => service.server_id(),
+            None => format!("N{}", &BASE32_NOPAD.encode(&id)[..55]),
+        };
         (identity.name, identity.domain) = (config.server_name.clone(), config.domain.clone());
         (identity.host, identity.port) = (config.host.clone(), addresses.standard.port());
         identity.jetstream = config.jetstream.is_some();
@@ -131,7 +136,7 @@ impl Server {
         let mut router = Router::new(identity, limits, randomness::draw());
         router.run_without_node();
         router.share(&config.sharing()?);
-        let shared = Arc::new(Shared::new(router, gate));
+        let shared = Arc::new(Shared::new(router, gate, callout));
         importer.attach(&shared);
 
         let (monitor, monitoring) = Monitoring::start(&shared, &config)?;
@@ -144,6 +149,9 @@ impl Server {
         let connections = spawn("clients", (Arc::clone(&monitor), failed.clone()), move || {
             run_clients(for_clients, accepting, for_requests, sockets, drained)
         })?;
+        if let Some(questions) = questions {
+            connections.spawn(link::run(Arc::clone(&shared), questions, accepts.subscribe()));
+        }
         backend.open_routes(&shared, &connections, None);
         if backend.node.is_some() {
             connections.spawn(monitoring.check_global_account());

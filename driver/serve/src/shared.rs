@@ -12,6 +12,7 @@ use jetwake_router::{ConnectionId, Router};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
+use crate::callout::Service;
 use crate::guests::Guests;
 use crate::link::Waiting;
 use crate::login::Gate;
@@ -74,6 +75,7 @@ pub(crate) struct Shared {
     /// Signals that the last client has left.
     pub(crate) emptied: Notify,
     pub(crate) verified: Verified,
+    pub(crate) callout: Option<Service>,
     pub(crate) guests: Guests,
     denials: Refusals,
     pub(crate) failed_logins: Refusals,
@@ -95,10 +97,11 @@ impl std::fmt::Debug for Shared {
 }
 
 impl Shared {
-    pub(crate) fn new(router: Router, gate: Gate) -> Self {
+    pub(crate) fn new(router: Router, gate: Gate, callout: Option<Service>) -> Self {
         let clock = Clock { started: wall_clock(), origin: Instant::now() };
         Self {
             verified: Verified::default(),
+            callout,
             guests: Guests::new(),
             denials: Refusals::default(),
             failed_logins: Refusals::default(),

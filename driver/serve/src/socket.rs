@@ -13,12 +13,14 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use jetwake_auth::Verifier;
 use jetwake_net::transport::routes::Route;
 use jetwake_router::{Connect, Connection, ConnectionId, Limits, Router, User};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Sleep, sleep, sleep_until, timeout};
 
 use crate::LOG;
+use crate::callout::admission::Admission;
 use crate::drain::{MAX_DRAIN, SHUTDOWN};
 use crate::guests::{Habit, IDLE, OverTcp, Seat};
 use crate::login::{Evidence, Gate};
@@ -42,20 +44,27 @@ thread_local! {
 /// A connection's entry in the router. Dropping it removes the entry.
 pub(crate) struct Registered {
     pub(crate) shared: Arc<Shared>,
-    id: ConnectionId,
+    pub(crate) id: ConnectionId,
     /// The details of a refusal, for the log.
     cause: OnceLock<String>,
     /// The nkey whose signature has been verified.
     signed: OnceLock<Box<str>>,
+    /// The decision of the callout service, if that has admitted the client.
+    pub(crate) admission: OnceLock<Box<Admission>>,
 }
 
 impl Registered {
     pub(crate) fn new(shared: Arc<Shared>, id: ConnectionId) -> Arc<Self> {
-        Arc::new(Self { shared, id, cause: OnceLock::new(), signed: OnceLock::new() })
+        let (cause, signed, admission) = Default::default();
+        Arc::new(Self { shared, id, cause, signed, admission })
+    }
+
+    pub(crate) fn note_cause(&self, cause: &str) {
+        let _ = self.cause.set(format!(": {cause}"));
     }
 
     pub(crate) fn refuse(&self, reason: &'static str, cause: &str) {
-        let _ = self.cause.set(format!(": {cause}"));
+        self.note_cause(cause);
         self.close(reason);
     }
 
@@ -71,10 +80,16 @@ impl Registered {
         if let Some(reason) = gate.rejects(evidence) {
             return self.close(reason);
         }
+        if let Some(admission) = self.admission.get() {
+            return admission.apply(self);
+        }
         evidence.cookies.iter().for_each(|cookies| cookies.complete(&mut connect));
+        let verifier = gate.verifier(evidence, &mut connect);
         let (proof, verified) = (evidence.proof.as_ref(), &self.shared.verified);
         let mut admitted = None;
-        if let Some((user, claim)) = gate.of(evidence).find(&connect, &nonce, proof) {
+        if verifier != Verifier::Service
+            && let Some((user, claim)) = gate.of(evidence).find(&connect, &nonce, proof)
+        {
             let key = claim.key();
             let holds = match claim.check_quickly(verified, self.signed.get().map(|it| &**it)) {
                 Some(holds) => holds,
@@ -91,6 +106,10 @@ impl Registered {
                 let _ = self.signed.set(key);
             }
             admitted = holds.then_some(user);
+        }
+        // A configured user that a reload has removed must connect again to become another.
+        if admitted.is_none() && verifier != Verifier::Server && current.is_none() {
+            return Box::pin(Admission::seek(self, &gate, evidence, &connect)).await;
         }
         if let (None, Some(proof)) = (&admitted, proof) {
             let _ = self.cause.set(proof.describe());
@@ -467,10 +486,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Pump<S> {
             if buffer.filled().is_empty() {
                 return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
             }
-            let Registered { shared, id, .. } = &*self.connection;
+            let Registered { shared, id, admission, .. } = &*self.connection;
             let (pause, woke_node) = shared.with(|State { router, node, .. }| {
                 let awaited = router.connection(*id).map_or(0, Connection::awaited);
-                let is_too_fast = router.receive(shared.now(), *id, buffer.filled());
+                let receive =
+                    |router: &mut Router| router.receive(shared.now(), *id, buffer.filled());
+                let is_too_fast = match admission.get() {
+                    Some(admission) => admission.allowance.apply(router, *id, receive),
+                    None => receive(router),
+                };
                 let pause = is_too_fast.then(|| slow_pause(awaited, router.limits()));
                 (pause, node.as_ref().is_some_and(|waiting| waiting.is_over(router)))
             });

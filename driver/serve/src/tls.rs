@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use jetwake::Time;
+use jetwake_auth::TlsSession;
 use jetwake_net::transport::authorities::{
     Authorities, KEYS, Purpose, REVOKED, describe, warn_of_expiry,
 };
@@ -26,8 +27,8 @@ use tokio_rustls::rustls::server::{
 };
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{
-    DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig, SignatureScheme,
-    version,
+    CipherSuite, DigitallySignedStruct, DistinguishedName, Error, ProtocolVersion, RootCertStore,
+    ServerConfig, SignatureScheme, version,
 };
 use tokio_rustls::server::TlsStream;
 use x509_parser::prelude::{X509Certificate, parse_x509_certificate};
@@ -148,10 +149,13 @@ impl ResolvesServerCert for Certificates {
 }
 
 /// The result of a handshake.
+#[derive(Clone)]
 pub(crate) struct Proof {
     /// The client's certificates, if it has presented any.
     chain: Vec<CertificateDer<'static>>,
     accepted: UnixTime,
+    version: Option<ProtocolVersion>,
+    suite: Option<CipherSuite>,
 }
 
 impl Proof {
@@ -286,8 +290,13 @@ impl Tls {
             result.map_err(|why| explain(&why) + &REFUSED.with(Cell::take))
         };
         let stream = REFUSED.scope(Cell::default(), handshake).await?;
-        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().into();
-        let proof = Proof { chain, accepted: UnixTime::now() };
+        let (_, session) = stream.get_ref();
+        let proof = Proof {
+            chain: session.peer_certificates().unwrap_or_default().into(),
+            accepted: UnixTime::now(),
+            version: session.protocol_version(),
+            suite: session.negotiated_cipher_suite().map(|suite| suite.suite()),
+        };
         self.check_issuers(&proof).map_err(|why| why + &proof.describe())?;
         if !self.is_pinned(&proof) {
             return Err(format!("the client's key is not in pinned_certs{}", proof.describe()));
@@ -295,10 +304,23 @@ impl Tls {
         Ok((stream, proof))
     }
 
-    fn check_issuers(&self, Proof { chain, accepted }: &Proof) -> Result<(), String> {
+    fn check_issuers(&self, Proof { chain, accepted, .. }: &Proof) -> Result<(), String> {
         let authorities =
             self.authorities.as_ref().filter(|_| self.settings.verifies() || !chain.is_empty());
         authorities.map_or(Ok(()), |it| it.check(chain, Purpose::Client, *accepted))
+    }
+
+    /// Describes a handshake for a callout service. It verifies the chain again.
+    pub(crate) fn session(&self, Proof { chain, accepted, version, suite }: &Proof) -> TlsSession {
+        let verify = |authorities: &Arc<Authorities>| {
+            authorities.verified_path(chain, Purpose::Client, *accepted).ok()
+        };
+        let suite = suite.and_then(|suite| suite.as_str()).unwrap_or_default();
+        TlsSession {
+            version: if *version == Some(ProtocolVersion::TLSv1_2) { "1.2" } else { "1.3" }.into(),
+            cipher: suite.replace("TLS13_", "TLS_"),
+            verified_chain: self.authorities.as_ref().and_then(verify).unwrap_or_default(),
+        }
     }
 
     fn is_pinned(&self, proof: &Proof) -> bool {

@@ -4,6 +4,7 @@ mod access;
 mod accounts;
 mod browser;
 mod budget;
+mod callout;
 mod cluster;
 mod deployment;
 mod guests;

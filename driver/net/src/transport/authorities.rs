@@ -76,16 +76,30 @@ impl Authorities {
         purpose: Purpose,
         now: UnixTime,
     ) -> Result<(), String> {
+        self.verified_path(chain, purpose, now).map(drop)
+    }
+
+    /// Like [`check`](Self::check), but returns the certificates from the first up to its CA, in DER.
+    /// Any others in the chain prove nothing, and are left out.
+    ///
+    /// # Errors
+    /// The cause of the refusal.
+    pub fn verified_path(
+        &self,
+        chain: &[CertificateDer<'_>],
+        purpose: Purpose,
+        now: UnixTime,
+    ) -> Result<Vec<Vec<u8>>, String> {
         let [own, intermediates @ ..] = chain else { return Err("there is no certificate".into()) };
         if self.lists(own, purpose, now) {
-            return Ok(());
+            return Ok(vec![own.to_vec()]);
         }
         let anchors = self
             .certificates
             .iter()
             .filter_map(|it| Some((it, anchor_from_trusted_cert(it).ok()?)));
         let (roots, anchors): (Vec<_>, Vec<_>) = anchors.unzip();
-        let cause = Cell::new(None);
+        let (cause, accepted_root) = (Cell::new(None), Cell::new(None));
         let check_path = |path: &VerifiedPath<'_>| {
             let below = path.intermediate_certificates().count();
             let mut roots =
@@ -108,7 +122,10 @@ impl Authorities {
             let holds = stands(own)
                 && path.intermediate_certificates().all(|it| issues(&it.der(), 0))
                 && (has_required_policy(&parsed) || note(Err(NO_POLICY.into())))
-                && roots.any(|(root, _)| *root == own || issues(root, below));
+                && roots.any(|(root, _)| {
+                    accepted_root.set(Some(*root));
+                    *root == own || issues(root, below)
+                });
             holds.then_some(()).ok_or(webpki::Error::UnknownIssuer)
         };
         let usage = if purpose == Purpose::Client {
@@ -117,8 +134,8 @@ impl Authorities {
             KeyUsage::server_auth()
         };
         let algorithms = ring::default_provider().signature_verification_algorithms.all;
-        let verified = EndEntityCert::try_from(own).and_then(|own| {
-            own.verify_for_usage(
+        let verified = EndEntityCert::try_from(own).and_then(|entity| {
+            let path = entity.verify_for_usage(
                 algorithms,
                 &anchors,
                 intermediates,
@@ -126,8 +143,10 @@ impl Authorities {
                 usage,
                 None,
                 Some(&check_path),
-            )
-            .map(drop)
+            )?;
+            let issuers = path.intermediate_certificates().map(|issuer| issuer.der().to_vec());
+            let root = accepted_root.get().filter(|root| *root != own).map(|root| root.to_vec());
+            Ok([own.to_vec()].into_iter().chain(issuers).chain(root).collect())
         });
         verified.map_err(|error| match error {
             webpki::Error::CertExpired { .. } => "the certificate has expired".into(),
@@ -234,6 +253,27 @@ mod tests {
         let authorities =
             Authorities { certificates: vec![root.der().clone()], revoked: Revocations::default() };
         authorities.check(&chain, Purpose::Client, UnixTime::now())
+    }
+
+    #[test]
+    fn a_verified_path_has_only_the_certificates_that_lead_to_the_ca() {
+        let params = |name: &str, is_ca| {
+            let mut params = CertificateParams::default();
+            params.distinguished_name.push(DnType::CommonName, name);
+            params.is_ca = is_ca;
+            params
+        };
+        let ca = |name| params(name, IsCa::Ca(BasicConstraints::Unconstrained));
+        let key = || KeyPair::generate().unwrap();
+        let [other, root] =
+            ["other", "root"].map(|name| CertifiedIssuer::self_signed(ca(name), key()).unwrap());
+        let middle = CertifiedIssuer::signed_by(ca("middle"), key(), &root).unwrap();
+        let own = params("own", IsCa::NoCa).signed_by(&key(), &middle).unwrap();
+        let certificates = vec![other.der().clone(), root.der().clone()];
+        let authorities = Authorities { certificates, revoked: Revocations::default() };
+        let presented = [own.der(), other.der(), middle.der()].map(Clone::clone);
+        let path = authorities.verified_path(&presented, Purpose::Client, UnixTime::now());
+        assert_eq!(path.unwrap(), [own.der(), middle.der(), root.der()].map(|der| der.to_vec()));
     }
 
     #[test]

@@ -9,9 +9,9 @@ use jetwake_router::{Permissions, Role, Rules};
 use jetwake_tokio::settings::Account;
 
 use super::account::account_jetstream;
-use super::sharing;
 use super::tls::{refuse_if_on, timeout};
 use super::values::{Block, Setting};
+use super::{callout, sharing};
 use crate::config::access::ConnectionType;
 use crate::config::{ACCOUNT_NAME, Config, Credentials, GLOBAL, Login};
 use crate::error::ServeError;
@@ -27,8 +27,9 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
     let authorization = top.take("authorization")?;
     if let Some(setting) = &authorization {
         let mut block = setting.block()?;
-        config.limits.auth_timeout =
-            block.get("timeout", timeout)?.flatten().unwrap_or(config.limits.auth_timeout);
+        let auth_timeout = block.get("timeout", timeout)?.flatten();
+        config.limits.auth_timeout = auth_timeout.unwrap_or(config.limits.auth_timeout);
+        callout::read(&mut block, auth_timeout, config)?;
         let token = block.get("token", Setting::text)?.map(Credentials::Token);
         let single: Vec<_> = token.into_iter().chain(credentials(setting, &mut block)?).collect();
         let permissions = block.get(DEFAULT_PERMISSIONS, permissions)?.unwrap_or_default();

@@ -18,7 +18,7 @@ const UNSUPPORTED: &str = "`jetwake serve` does not support this key; for the fe
     nats-server, run one and connect jetwake as its leaf (`jetwake node --nats-leaf`)";
 
 /// The keys that keep someone out, by their kinds.
-const GUARDS: [&str; 10] = [
+const GUARDS: [&str; 11] = [
     "user username token nkey",
     "password pass token nkey",
     "permissions permission default_permissions default_permission",
@@ -29,6 +29,7 @@ const GUARDS: [&str; 10] = [
     "min_version cipher_suites curve_preferences",
     "key ek encryption_key tpm",
     "limits",
+    "auth_callout auth_hook",
 ];
 
 /// What all settings of a file share.

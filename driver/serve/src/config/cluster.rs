@@ -175,9 +175,9 @@ impl Config {
         let Cluster { listen, peers, routes, tls, .. } = &self.cluster;
         let mut addresses = listen.iter().chain(peers.values()).chain(routes);
         tls.is_none()
-            && !(self.logins.is_empty()
-                && self.tls.is_none()
-                && addresses.all(|it| is_loopback(&it[..])))
+            && (self.has_logins()
+                || self.tls.is_some()
+                || !addresses.all(|it| is_loopback(&it[..])))
     }
 
     pub(crate) fn route_warnings(&self) -> Option<String> {

@@ -31,6 +31,7 @@ impl Config {
     /// Logs the settings that have no effect, and warns of each way in without credentials.
     pub fn log_notes(&self) {
         let warnings = self.open_doors().into_iter().chain(self.payload_warning());
+        let warnings = warnings.chain(self.callout_warnings());
         let notes = self.notes.iter().cloned().chain(self.way_to_operate().map(Note::Info));
         for note in notes.chain(warnings.map(Note::Warning)) {
             match note {
@@ -43,6 +44,7 @@ impl Config {
     /// Names the way to a rescue, if no client may ask a cluster for one.
     fn way_to_operate(&self) -> Option<String> {
         let has_operator = self.logins.iter().any(|it| it.role != Role::Application)
+            || self.auth_callout.is_some()
             || self.logins.is_empty() && !self.reserves_operations();
         (self.is_clustered() && self.jetstream.is_some() && !has_operator).then(|| {
             format!(

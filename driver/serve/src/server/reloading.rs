@@ -34,7 +34,8 @@ impl Server {
     /// # Errors
     /// [`ServeError`] names the setting or file. Nothing has changed. A server that requires credentials
     /// stops doing so only if the same reload turns [`Config::insecure_no_auth`] on. As in nats-server,
-    /// [`Config::no_auth_user`] can only be removed together with its user, and the system account stays.
+    /// [`Config::no_auth_user`] can only be removed together with its user, and the system account
+    /// and the auth callout stay.
     pub fn reload(&self, config: &Config) -> Result<Vec<String>, ServeError> {
         let mut current = self.current();
         let admitted = self.admit(&current, config)?;
