@@ -18,31 +18,31 @@ use crate::bed;
 use crate::support::{PATIENCE, Ports, Processes, deref_to_processes, jetwake, utf8};
 
 #[derive(Clone, Copy, PartialEq)]
-enum System {
+pub(crate) enum System {
     Nats,
     Jetwake,
 }
 
-struct Servers {
+pub(crate) struct Servers {
     system: System,
     processes: Processes,
-    ports: Ports,
+    pub(crate) ports: Ports,
 }
 
 deref_to_processes!(Servers, processes);
 
 impl Servers {
-    fn new(system: System) -> Self {
+    pub(crate) fn new(system: System) -> Self {
         Self { system, processes: Processes::new(|at| format!("n{at}")), ports: Ports::claim() }
     }
 
-    fn configure(&self, at: usize, text: &str) {
+    pub(crate) fn configure(&self, at: usize, text: &str) {
         let text = format!("server_name: n{at}\nlisten: {}\n{text}", self.ports.address(at));
         std::fs::write(self.file(at, "conf"), text).unwrap();
     }
 
     /// Returns whether the server accepts its configuration.
-    fn start(&mut self, at: usize, flags: &[&str], variables: &[(&str, &str)]) -> bool {
+    pub(crate) fn start(&mut self, at: usize, flags: &[&str], variables: &[(&str, &str)]) -> bool {
         let mut command = match self.system {
             System::Nats => Command::new(bed::upstream()),
             System::Jetwake => {
@@ -70,29 +70,33 @@ impl Servers {
         }
     }
 
-    /// `None` if the server refuses these fields of `CONNECT`.
-    fn connect(&self, at: usize, fields: &str) -> Option<Client> {
+    pub(crate) fn dial(&self, at: usize) -> Client {
         let stream = TcpStream::connect(self.ports.address(at)).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).and(stream.set_nodelay(true)).unwrap();
-        let mut client = Client { stream: BufReader::new(stream), received: Vec::new() };
+        Client { stream: BufReader::new(stream), received: Vec::new() }
+    }
+
+    /// `None` if the server refuses these fields of `CONNECT`.
+    pub(crate) fn connect(&self, at: usize, fields: &str) -> Option<Client> {
+        let mut client = self.dial(at);
         client.may(&format!("CONNECT {{{fields}\"verbose\":false}}|")).then_some(client)
     }
 }
 
-struct Client {
+pub(crate) struct Client {
     stream: BufReader<TcpStream>,
     /// The subscription id and the payload of each message.
-    received: Vec<(String, String)>,
+    pub(crate) received: Vec<(String, String)>,
 }
 
 impl Client {
     /// Sends a text with `|` for a line end. The next read notices a closed connection.
-    fn send(&mut self, text: &str) {
+    pub(crate) fn send(&mut self, text: &str) {
         let _ = self.stream.get_mut().write_all(text.replace('|', "\r\n").as_bytes());
     }
 
     /// Reads one operation; `None` if the server has closed the connection.
-    fn read(&mut self) -> Option<String> {
+    pub(crate) fn read(&mut self) -> Option<String> {
         let line = match self.stream.by_ref().lines().next()? {
             Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => return None,
             line => line.unwrap(),
@@ -109,7 +113,7 @@ impl Client {
     }
 
     /// Sends operations, and returns whether the server has processed them without an error.
-    fn may(&mut self, text: &str) -> bool {
+    pub(crate) fn may(&mut self, text: &str) -> bool {
         self.send(&format!("{text}PING|"));
         let mut is_allowed = true;
         while let Some(line) = self.read() {
@@ -122,12 +126,12 @@ impl Client {
     }
 }
 
-fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
+pub(crate) fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
     choices[random.below(choices.len())]
 }
 
 /// Compares the script of each seed. It shrinks the first that differs, and fails with it.
-fn run<Step: Clone + Debug>(
+pub(crate) fn run<Step: Clone + Debug>(
     draw: impl Fn(&mut Random) -> Vec<Step>,
     mut compare: impl FnMut(&[Step]) -> Result<(), String>,
 ) {

@@ -27,6 +27,7 @@ mod adopted;
 mod backup;
 mod bed;
 mod beds;
+mod callout;
 mod catchups;
 mod churn;
 mod cli;
