@@ -18,8 +18,6 @@ pub(super) struct Lull {
     /// The start of the last lull, and the last step that it has kept back.
     began: Time,
     through: u64,
-    /// The last step that was left to the leader to send.
-    sent: u64,
     /// Whether a client has begun to wait for the steps.
     is_awaited: bool,
 }
@@ -43,7 +41,8 @@ impl Lull {
             && keeps_messages
             && turn.context.pace.defers_commits
             && (1..=MAX_BYTES).contains(&turn.raft.queued_bytes())
-            && awaited.all(|step| step <= self.sent);
+            // An uncommitted step may still be queued behind a full pipeline.
+            && awaited.all(|step| step <= turn.consumer.steps_committed());
         if may_wait && !self.is_on {
             self.began = now;
         }
@@ -51,8 +50,6 @@ impl Lull {
         turn.raft.keeps_proposals = self.is_on;
         if self.is_on {
             self.through = turn.consumer.steps_proposed();
-        } else {
-            self.sent = turn.consumer.steps_proposed();
         }
     }
 

@@ -162,6 +162,29 @@ fn a_delivery_and_its_plain_ack_share_the_record_of_the_next_reservation() {
     assert_eq!(records(&client).since(before), 6, "the last steps wait for 5 ms");
 }
 
+/// Publishes that come faster than fsyncs fill the consumer's pipeline, so its reservations queue.
+#[test]
+fn keeping_steps_back_delays_no_delivery() {
+    for period in 1..=3 {
+        let [deferring, prompt] = [0..3, 0..0].map(|servers| {
+            let mut client = waiting("{}", "100");
+            client.defer(servers);
+            let mut arrivals = Vec::new();
+            for time in 0..100 {
+                if time % period == 0 && time / period < 12 {
+                    client.post("s.a", "", "data");
+                }
+                client.servers.wait(MILLISECOND);
+                arrivals.extend(client.take().iter().map(|_| time));
+            }
+            assert_eq!(arrivals.len(), 12);
+            arrivals
+        });
+        let is_no_later = deferring.iter().zip(&prompt).all(|(late, early)| late <= early);
+        assert!(is_no_later, "every {period} ms: {deferring:?}, and otherwise {prompt:?}");
+    }
+}
+
 #[test]
 fn a_confirmation_and_the_consumers_info_include_the_steps_that_were_kept_back() {
     let mut client = waiting("{}", "100");
