@@ -124,7 +124,7 @@ func (c *cluster) fill(count, size int, subject func(int) string) float64 {
 	}
 	select {
 	case <-js.PublishAsyncComplete():
-	case <-c.ctx.Done():
+	case <-time.After(time.Minute):
 		panic(fmt.Sprint(js.PublishAsyncPending(), " publishes got no answer"))
 	}
 	if err := failure.Load(); err != nil {
