@@ -102,7 +102,7 @@ const MAX_METHODS: [(&str, usize); 9] = [
 ];
 
 /// The most places that can change every group of a shard.
-const MAX_BORROWS_OF_GROUPS: usize = 288;
+const MAX_BORROWS_OF_GROUPS: usize = 286;
 
 /// Each central type, its directory, and the parts in that which must not name it.
 const OWNERS: [(&str, &str, &str); 2] = [

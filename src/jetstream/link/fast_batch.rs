@@ -25,6 +25,7 @@ use super::{Hop, Link, check_api_level, send_notice};
 use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::ids::{GroupId, Sequence};
+use crate::internal::outbox::Outbox;
 use crate::sorted::SortedMap;
 use crate::stream::{Trace, header_field, without_api_level};
 use crate::time::Time;
@@ -160,18 +161,18 @@ struct Batch {
 }
 
 impl Batch {
-    fn send(&self, groups: &mut Groups, json: impl Into<Bytes>) {
-        let _ = send_reply(&mut groups.out, &self.reply, Bytes::new(), json.into());
+    fn send(&self, out: &mut Outbox, json: impl Into<Bytes>) {
+        let _ = send_reply(out, &self.reply, Bytes::new(), json.into());
     }
 
-    fn send_flow(&self, groups: &mut Groups) {
+    fn send_flow(&self, out: &mut Outbox) {
         let Self { acknowledged, window, .. } = self;
-        self.send(groups, format!(r#"{{"type":"ack","seq":{acknowledged},"msgs":{window}}}"#));
+        self.send(out, format!(r#"{{"type":"ack","seq":{acknowledged},"msgs":{window}}}"#));
     }
 
-    fn send_gap(&self, groups: &mut Groups, found: u64) {
+    fn send_gap(&self, out: &mut Outbox, found: u64) {
         let expected = self.taken + 1;
-        self.send(groups, format!(r#"{{"type":"gap","last_seq":{expected},"seq":{found}}}"#));
+        self.send(out, format!(r#"{{"type":"gap","last_seq":{expected},"seq":{found}}}"#));
     }
 
     /// Acknowledges the full windows that are settled, and moves the window towards this batch's
@@ -182,7 +183,7 @@ impl Batch {
             self.acknowledged += windows * self.window;
             let share = (SHARED_WINDOW / open.max(1) as u64).clamp(1, self.max_window);
             self.window = share.clamp(self.window / 2, self.window * 2);
-            self.send_flow(groups);
+            self.send_flow(&mut groups.out);
         }
         windows > 0
     }
@@ -192,7 +193,7 @@ impl Batch {
         let Position { number, operation, .. } = *position;
         if operation == Operation::Ping {
             if number > self.taken {
-                self.send_gap(groups, number + 1);
+                self.send_gap(&mut groups.out, number + 1);
                 self.ending |= !self.allows_gaps;
                 self.taken = if self.ending { self.taken } else { number };
             }
@@ -201,7 +202,7 @@ impl Batch {
             }
             let over = self.ending && self.unanswered == 0;
             if !over && !self.acknowledge(groups, open) {
-                self.send_flow(groups);
+                self.send_flow(&mut groups.out);
             }
             return false;
         }
@@ -209,7 +210,7 @@ impl Batch {
             return false;
         }
         if number != self.taken + 1 {
-            self.send_gap(groups, number);
+            self.send_gap(&mut groups.out, number);
             if !self.allows_gaps || number <= self.taken {
                 self.ending = true;
                 return false;
@@ -228,7 +229,7 @@ impl Batch {
         let acks = PublishAckTemplate::new(&stream.config().name, Some(stream.domain()));
         let mut json = BytesMut::new();
         acks.batch(sequence, &String::from_utf8_lossy(&self.id), self.taken, &mut json);
-        self.send(groups, json);
+        self.send(&mut groups.out, json);
     }
 }
 
@@ -498,7 +499,7 @@ impl Link {
                 continue;
             }
             if is_first && !batch.ending {
-                batch.send_flow(groups);
+                batch.send_flow(&mut groups.out);
             }
             message.header = without_api_level(&message.header);
             let member = Member { batch: key, number, commits: batch.ending };
@@ -572,7 +573,10 @@ impl Link {
             (Some(error), _) => {
                 count_refusal(&mut groups.out, &error);
                 let error = go_json::to_string(&error);
-                batch.send(groups, format!(r#"{{"type":"err","seq":{number},"error":{error}}}"#));
+                batch.send(
+                    &mut groups.out,
+                    format!(r#"{{"type":"err","seq":{number},"error":{error}}}"#),
+                );
                 if commits || !batch.allows_gaps {
                     (batch.ending, batch.taken) = (true, number - 1);
                 }
@@ -581,7 +585,7 @@ impl Link {
             (None, Some(start)) if is_only && commits => {
                 let id = go_json::to_string(&String::from_utf8_lossy(&batch.id));
                 let end = format!(r#""duplicate": true,"batch":{id},"count":1}}"#);
-                batch.send(groups, [start, end.as_bytes()].concat());
+                batch.send(&mut groups.out, [start, end.as_bytes()].concat());
                 return self.end_fast_batch(groups, key);
             }
             (None, Some(_)) => {}
