@@ -1,9 +1,14 @@
 //! The router of `jetwake serve`: arbitrary input from clients and routes.
 
+use std::collections::BTreeMap;
+
 use jetwake::Time;
 use jetwake::command::ClientCommand;
 use jetwake::event::{ClientEvent, ClientMessage};
-use jetwake_router::{ConnectionId, Identity, Limits, Router, User};
+use jetwake_router::{
+    AccountSubjects, ConnectionId, Destination, Export, Identity, Import, Limits, Mapping, Router,
+    Sharing, SharingKind, User,
+};
 
 /// A router with small limits, a client that subscribes to everything, and a route.
 fn start() -> (Router, ConnectionId, ConnectionId) {
@@ -75,10 +80,67 @@ fn check_restricted(input: &[u8]) {
     }
 }
 
+/// `A` and `B` import a service from each other, `B` imports a stream from `A`, and `C` shares nothing.
+fn sharing() -> Sharing {
+    let mut accounts: BTreeMap<String, AccountSubjects> = BTreeMap::new();
+    for (kind, exporter, subject, importer, to) in [
+        (SharingKind::Service, "A", "ask.a", "B", "ask.a"),
+        (SharingKind::Service, "B", "shared.service.*.*", "A", "b.$2.$1"),
+        (SharingKind::Stream, "A", "news.>", "B", "shared.news.>"),
+    ] {
+        let mut import = Import::new(kind, exporter, subject);
+        import.to = Some(to.into());
+        accounts.entry(importer.into()).or_default().imports.push(import);
+        accounts.entry(exporter.into()).or_default().exports.push(Export::new(kind, subject));
+    }
+    let mut mapping = Mapping::default();
+    mapping.source = "old.*".into();
+    mapping.destinations = vec![Destination::new("b.{{partition(3,1)}}.{{wildcard(1)}}")];
+    accounts.entry("A".into()).or_default().mappings.push(mapping);
+    Sharing::new(&accounts, "$SYS").unwrap()
+}
+
+/// Checks that a client of `A` reaches in `B` only the shared subjects and one response to `B`'s request,
+/// and nothing in `C`. A byte 0xFF in the input stands for the reply subject of that request.
+fn check_accounts(input: &[u8]) {
+    let mut identity = Identity::default();
+    identity.checks_logins = true;
+    let mut router = Router::new(identity, Limits::default(), 1);
+    router.share(&sharing());
+    let [a, b, c] = ["A", "B", "C"].map(|account| {
+        let (client, mut user) = (router.accept(Time::ZERO, None, String::new()), User::default());
+        user.account = account.into();
+        router.receive(Time::ZERO, client, b"CONNECT {\"verbose\":false,\"echo\":false}\r\n");
+        assert!(router.take_login(client).is_some());
+        router.admit(Time::ZERO, client, Some(user.into()));
+        router.receive(Time::ZERO, client, b"SUB > 1\r\n");
+        router.take_output(client);
+        client
+    });
+    router.receive(Time::ZERO, b, b"PUB ask.a inbox 0\r\n\r\n");
+    let request = router.take_output(a);
+    let reply = request.split(|byte| *byte == b' ').nth(3).unwrap();
+    let parts: Vec<&[u8]> = input.split(|byte| *byte == 0xFF).collect();
+    router.receive(Time::ZERO, a, &parts.join(reply));
+
+    assert!(router.take_output(c).is_empty());
+    let output = router.take_output(b);
+    let (mut rest, mut responses) = (&output[..], 0);
+    while let Some(end) = rest.windows(2).position(|pair| pair == b"\r\n") {
+        let line = String::from_utf8_lossy(&rest[..end]);
+        responses += usize::from(line.starts_with("MSG inbox "));
+        assert!(line.starts_with("MSG shared.") || line.starts_with("MSG inbox "), "{line}");
+        let size: usize = line.rsplit(' ').next().unwrap().parse().unwrap();
+        rest = &rest[end + size + 4..];
+    }
+    assert!(responses <= 1);
+}
+
 /// The input comes from a client.
 pub fn client(input: &[u8]) {
     check(input, true);
     check_restricted(input);
+    check_accounts(input);
 }
 
 /// The input comes from a route.

@@ -158,7 +158,8 @@ mod tests {
     #[test]
     fn a_file_is_freed_in_slices_unless_that_is_too_slow_or_it_has_another_name() {
         const LENGTH: u64 = 4 * FREE_BYTES;
-        let cases: [(&str, fn(&Slices, &Path), u64); 5] = [
+        type Prepare = fn(&Slices, &Path);
+        let cases: [(&str, Prepare, u64); 5] = [
             ("small commits", |_, _| {}, FREE_BYTES),
             ("some writes", |slices, _| slices.note_written(FREE_BYTES * 5 / 4), FREE_BYTES / 2),
             ("many writes", |slices, _| slices.note_written(LENGTH / 2), LENGTH),

@@ -110,7 +110,8 @@ impl Router {
         }
         self.give_to_groups(&matched[plain..], &mut transit);
         self.matched = matched;
-        if transit.for_node {
+        // A request has lost its domain before its checks. JetStream would take any other for one too.
+        if transit.for_node && self.without_domain(routed.to).is_none() {
             let trace = self.traces.current.as_mut();
             let header = trace.map(|it| it.add_node(routed, self.tickets.short()));
             let header = header.as_deref().unwrap_or(routed.message.header);
@@ -130,6 +131,7 @@ impl Router {
         // has learned of the inbox.
         if !transit.is_received
             && matches!(origin, Origin::Node(_))
+            && routed.audience != Audience::Nodes
             && routed.to.starts_with(b"_INBOX.")
         {
             let open = self.routes.values().filter(|id| !self.is_overfull(**id, routed.space));

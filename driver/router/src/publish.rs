@@ -98,7 +98,8 @@ fn cross_for_client(router: &mut Router, id: ConnectionId, message: Message<'_>)
     let origin = Origin::Client(if client.connect.echo { 0 } else { connection.number });
     let responds = client.policy.as_ref().is_none_or(|policy| !policy.allows_publish(to));
     let routed = Routed { space: client.space, to, audience: Audience::All, message };
-    !has_empty_token(to) && imports::cross(router, Requester::client(origin, id, responds), &routed)
+    !has_empty_token(to)
+        && imports::cross(router, Requester::client(origin, id, to, responds), &routed)
 }
 
 fn has_empty_token(subject: &[u8]) -> bool {

@@ -2,7 +2,7 @@
 //!
 //! Upstream: `processServiceImport` in `client.go`.
 
-use jetwake::subject::{AFTER_PUBLISHES, needs_operator};
+use jetwake::subject::{AFTER_PUBLISHES, collide, is_subset, needs_operator};
 use serde_json::{Value, json};
 
 use super::replies::{self, Terms};
@@ -37,8 +37,8 @@ pub(crate) struct Requester<'a> {
 
 impl<'a> Requester<'a> {
     /// A client. It `responds` if only its permission for responses allows the subject.
-    pub(crate) const fn client(origin: Origin<'a>, id: ConnectionId, responds: bool) -> Self {
-        Self { origin, client: Some(id), is_on_behalf: responds, first: None }
+    pub(crate) fn client(origin: Origin<'a>, id: ConnectionId, to: &[u8], responds: bool) -> Self {
+        Self { origin, client: Some(id), is_on_behalf: responds && !is_ack(to), first: None }
     }
 
     /// JetStream or the router. Their own requests are those of mirrors and sources, which have a reply
@@ -46,13 +46,17 @@ impl<'a> Requester<'a> {
     pub(crate) fn server(origin: Origin<'a>, routed: &Routed<'_>) -> Self {
         let Routed { to, message: Message { reply, .. }, .. } = *routed;
         let is_request = !reply.is_empty() && !reply.starts_with(b"$JS.");
-        let is_ack = to.starts_with(b"$JS.ACK.") || to.starts_with(b"$JS.FC.");
-        Self { origin, client: None, is_on_behalf: !is_request && !is_ack, first: None }
+        Self { origin, client: None, is_on_behalf: !is_request && !is_ack(to), first: None }
     }
 
     pub(super) const fn on_behalf(origin: Origin<'a>) -> Self {
         Self { origin, client: None, is_on_behalf: true, first: None }
     }
+}
+
+/// Whether only JetStream can have named this as a reply subject.
+fn is_ack(subject: &[u8]) -> bool {
+    subject.starts_with(b"$JS.ACK.") || subject.starts_with(b"$JS.FC.")
 }
 
 /// Whether a message to this subject would direct JetStream. Upstream: `jsReservedKind`.
@@ -76,11 +80,21 @@ pub(crate) fn is_service(router: &Router, importer: Space, subject: &[u8]) -> bo
     !matching(router, importer, subject).is_empty()
 }
 
-/// The subjects to which an importer can publish in another account, as the rules of a user there.
-fn reach(router: &Router, importer: Space, exporter: Space) -> Rules {
+/// Whether rules allow every subject of a filter.
+fn allow_all_of(Rules { allow, deny }: &Rules, filter: &[u8]) -> bool {
+    allow.as_ref().is_none_or(|allow| allow.iter().any(|it| is_subset(filter, it.as_bytes())))
+        && !deny.iter().any(|it| collide(filter, it.as_bytes()))
+}
+
+/// The services of an account to which a requester can publish directly, as the rules of a user there.
+fn reach(router: &Router, requester: &Requester<'_>, exporter: Space) -> Rules {
+    let importer = requester.first.map(|(account, _)| account);
+    let user = requester.client.and_then(|id| router.connection(id)?.client()?.user());
     let is_meant = |bridge: &&Bridge| {
-        (bridge.importer, bridge.exporter, bridge.grant.kind)
+        let local = bridge.grant.rename.local().as_bytes();
+        (Some(bridge.importer), bridge.exporter, bridge.grant.kind)
             == (importer, exporter, SharingKind::Service)
+            && user.is_none_or(|user| allow_all_of(&user.permissions.publish, local))
     };
     let services = router.imports.bridges.iter().filter(is_meant);
     let allow = services.map(|bridge| bridge.grant.rename.remote().into()).collect();
@@ -128,7 +142,8 @@ fn send_through(
     let crossing = Crossing::Service { from: *importer, into: *exporter, subject: routed.to, to };
     let is_received = trace::across(router, crossing, allow_trace, message, |router, message| {
         let request = Routed { space: *exporter, to, message, ..*routed };
-        deliver(router, *importer, &requester, &request) | pass_on(router, requester, &request)
+        deliver(router, &requester, &request, routed.message.header)
+            | pass_on(router, requester, &request)
     });
     if let Some(subject) = own_reply.filter(|_| !is_received || router.traces.is_dry_run()) {
         replies::withdraw(router, &subject);
@@ -156,16 +171,16 @@ fn describe(router: &Router, requester: &Requester<'_>, routed: &Routed<'_>, sha
 }
 
 /// Gives a request to the exporter's subscribers. Its JetStream treats the importer as an application that
-/// may publish only to the imported subjects.
+/// may publish only to the imported subjects. `published` is the header before the request crossed.
 fn deliver(
     router: &mut Router,
-    importer: Space,
     requester: &Requester<'_>,
     request: &Routed<'_>,
+    published: &[u8],
 ) -> bool {
     let (origin, Routed { space, to, message, .. }) = (requester.origin, *request);
     if !is_for_jetstream(to) {
-        return offer(router, origin, request, true);
+        return offer_with_plain_copy(router, origin, request, published);
     }
     let is_received = offer(router, origin, request, false);
     if needs_operator(to) {
@@ -177,7 +192,7 @@ fn deliver(
         return is_disabled && respond(router, request, publish::NO_JETSTREAM) || is_received;
     }
     if let Some(denied) = publish::denied_dead_letter(&message, |subject| {
-        let allowed = reach(router, importer, space).allow.unwrap_or_default();
+        let allowed = reach(router, requester, space).allow.unwrap_or_default();
         allowed.iter().any(|filter| jetwake::subject::matches(filter.as_bytes(), subject))
     }) {
         return respond(router, request, publish::refuse_dead_letter(&denied).as_bytes());
@@ -185,7 +200,7 @@ fn deliver(
     let has_published =
         |id| router.connection(id).and_then(|it| it.client()).is_some_and(|it| it.has_published);
     let header = if to.starts_with(RESTORE) {
-        Some(publish::with_rules(message.header, &reach(router, importer, space)))
+        Some(publish::with_rules(message.header, &reach(router, requester, space)))
     } else if is_get(to) && requester.client.is_some_and(has_published) {
         Some(with_field(message.header, AFTER_PUBLISHES, b"1"))
     } else {
@@ -201,6 +216,28 @@ fn deliver(
     };
     router.forward(origin, &Routed { audience: Audience::Nodes, message, ..*request })
         || is_received
+}
+
+/// Gives the streams a copy without the sender's description, which would count against their size limits.
+fn offer_with_plain_copy(
+    router: &mut Router,
+    origin: Origin<'_>,
+    request: &Routed<'_>,
+    published: &[u8],
+) -> bool {
+    let original = router.replies.original(request.message.reply);
+    let needs_description = original.is_some_and(|reply| reply.ends_with(FAST_BATCH));
+    // A trace has rewritten the header, and a header of the sender's own may hold a forged description.
+    if needs_description
+        || router.traces.current.is_some()
+        || memchr::memmem::find(published, INFO.as_bytes()).is_some()
+        || !router.accounts.has_jetstream(request.space)
+    {
+        return offer(router, origin, request, true);
+    }
+    let message = Message { header: published, ..request.message };
+    offer(router, origin, request, false)
+        | router.forward(origin, &Routed { audience: Audience::Nodes, message, ..*request })
 }
 
 /// Sends the router's own response to a request that has crossed.

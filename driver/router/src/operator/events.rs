@@ -48,6 +48,7 @@ pub(super) fn reason(connection: &Connection) -> Option<&'static str> {
         "maximum subscriptions exceeded" => "Maximum Subscriptions Exceeded",
         "maximum control line exceeded" => "Maximum Control Line Exceeded",
         "Maximum Payload Violation" => "Maximum Message Payload Exceeded",
+        "User Authentication Expired" => "Authentication Expired",
         other => other,
     })
 }

@@ -155,7 +155,8 @@ fn a_stream_reaches_its_importers_in_one_step_and_nothing_goes_back() {
 fn a_service_responds_only_as_often_and_as_long_as_its_export_allows() {
     let second = Duration::from_secs(1);
     // The responses, each with the seconds since the request and its payload, and those that arrive.
-    let cases: [(ResponseType, &[(u32, &str)], &str); 4] = [
+    type Responses = &'static [(u32, &'static str)];
+    let cases: [(ResponseType, Responses, &str); 4] = [
         (ResponseType::Single, &[(0, "1"), (0, "2")], "MSG r 1 1|1|"),
         (ResponseType::Single, &[(5, "1")], ""),
         (ResponseType::Stream, &[(4, "1"), (8, "2"), (13, "3")], "MSG r 1 1|1|MSG r 1 1|2|"),
@@ -320,11 +321,70 @@ fn jetstream_takes_only_an_importers_own_requests_as_an_applications() {
         ]
     );
 
-    // A user must not have another one respond to an import that it may not use.
+    // A user must not have dead letters or another user's response go to an import that it may not use.
     let mut user = User { account: "B".into(), ..User::default() };
-    user.permissions.publish.deny = vec!["a.>".into()];
+    user.permissions.publish.deny = vec!["a.STREAM.>".into(), "letters".into()];
     let restricted = mesh.login(1, &user);
+    mesh.say(restricted, "SUB r 1|");
+    assert!(mesh.say(restricted, &consumer("letters")).contains("Permissions Violation"));
     assert!(mesh.say(restricted, "PUB echo a.STREAM.DELETE.S 0||").contains("with Reply of"));
+}
+
+/// JetStream would take it for a request, which the router has not checked.
+#[test]
+fn no_stream_captures_a_subject_of_the_api_that_a_mapping_gives_the_domain() {
+    let mut subjects = Subjects::one(Service, "old.>", "old.>");
+    let destinations = vec![Destination::new(">")];
+    subjects.of("A").mappings.push(Mapping { source: "old.>".into(), destinations });
+    let mut mesh = Mesh::sharing(&subjects);
+    mesh.routers.iter_mut().for_each(|router| router.identity.domain = "hub".into());
+    mesh.node_listens(0, "A", "*.hub.>");
+    for (at, account) in [(0, "A"), (1, "A"), (0, "B"), (1, "B")] {
+        mesh.member(at, account, "PUB old.$JS.hub.API.ACCOUNT.PURGE.V 0||PUB old.x.hub.y 0||");
+        let seen = mesh.node_requests(0, "A").into_iter().map(|message| message.subject);
+        assert_eq!(Vec::from_iter(seen), ["x.hub.y"], "{account} on {at}");
+    }
+}
+
+#[test]
+fn a_stream_gets_an_importers_message_as_it_was_published() {
+    let mut mesh = Mesh::sharing(&Subjects::one(Service, "s", "s"));
+    mesh.node_listens(0, "A", "s");
+    let subscriber = mesh.member(0, "A", "SUB s 1|");
+    mesh.member(1, "B", "PUB s 0||");
+    assert_eq!(mesh.node_requests(0, "A"), [message(b"s")]);
+    assert!(mesh.read(subscriber).contains("Nats-Request-Info"));
+}
+
+#[test]
+fn a_user_that_may_only_respond_acknowledges_a_delivery() {
+    let mut subjects = Subjects::one(Stream, "d", "d");
+    subjects.link(Service, ["A", "$JS.ACK.>"], ["B", "$JS.ACK.>"]);
+    let mut mesh = Mesh::sharing(&subjects);
+    mesh.node_listens(0, "A", "$JS.ACK.>");
+    let mut user = User { account: "B".into(), ..User::default() };
+    user.permissions.publish.allow = Some(Vec::new());
+    user.permissions.responses = Some((1, Duration::from_secs(1)));
+    let reader = mesh.login(0, &user);
+    mesh.say(reader, "SUB d 1|");
+    mesh.node_does(0, "A", delivery("d", 0));
+    mesh.take(reader);
+    assert_eq!(mesh.say(reader, "PUB $JS.ACK.S.C.1.1.1.1.0 0||"), "");
+    assert_eq!(mesh.node_requests(0, "A").len(), 1);
+}
+
+#[test]
+fn a_response_for_a_local_client_takes_no_route() {
+    let mut mesh = Mesh::sharing(&Subjects::api());
+    mesh.node_listens(0, "A", NEXT);
+    let reader = mesh.member(0, "B", "SUB _INBOX.1 1|PUB a.CONSUMER.MSG.NEXT.S.C _INBOX.1 0||");
+    let inbox = mesh.node_requests(0, "A").remove(0).reply;
+    let delivery = delivery(str::from_utf8(&inbox).unwrap(), 0);
+    let command = ClientCommand::ForAccount(mesh.number(0, "A"), delivery.into());
+    mesh.routers[0].perform(NOW, &command);
+    let route = mesh.routers[0].routes["n1"];
+    assert_eq!(mesh.routers[0].take_output(route), b"");
+    assert!(mesh.read(reader).starts_with("MSG stored "));
 }
 
 #[test]
@@ -347,7 +407,8 @@ fn a_trace_enters_another_account_only_if_that_allows_it() {
 #[test]
 fn a_mapping_draws_its_destination_by_weight_and_cluster() {
     // The destinations of `s`, each with its weight and cluster, and the shares of `s`, `a` and `b` in tenths.
-    let cases: [(&[(&str, u8, Option<&str>)], [usize; 3]); 5] = [
+    type Destinations = &'static [(&'static str, u8, Option<&'static str>)];
+    let cases: [(Destinations, [usize; 3]); 5] = [
         (&[("a", 100, None)], [0, 10, 0]),
         (&[("a", 30, None), ("b", 50, None)], [2, 3, 5]),
         (&[("a", 30, None), ("s", 20, None)], [2, 3, 0]),
