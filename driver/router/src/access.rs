@@ -14,6 +14,8 @@ pub struct User {
     pub role: Role,
     /// The subjects that the user may use.
     pub permissions: Permissions,
+    /// Whether its publishes keep their subjects despite the account's mappings, as the server's own must.
+    pub ignores_mappings: bool,
 }
 
 /// Whether a user may operate the cluster.

@@ -67,6 +67,8 @@ impl Link {
         let terms = shared.gate().callout.clone()?;
         let mut user = terms.user_of(&terms.settings.account)?;
         user.name = NAME.into();
+        // Under another subject, any user of the account could read the passwords in a request.
+        user.ignores_mappings = true;
         let user = Arc::new(user);
         let inbox = format!("{CALLOUT_INBOX}.{:016x}", randomness::draw());
         let id = shared.route(|router| {

@@ -48,6 +48,14 @@ async fn a_reload_keeps_a_client_unless_its_account_goes_or_the_logins_change() 
 }
 
 #[tokio::test]
+async fn no_mapping_renames_a_request() {
+    let (servers, mut service) = start("").await;
+    let accounts = ACCOUNTS.replace("AUTH {", "AUTH { mappings { '$SYS.REQ.>': 'moved.>' },");
+    reload(&servers, &format!("{accounts}{}", authorization("")), "Reloaded server").await;
+    admitted(&servers, &mut service, "APP").await;
+}
+
+#[tokio::test]
 async fn a_reload_neither_changes_nor_removes_the_callout() {
     let mut servers = Servers::new();
     let conf =
