@@ -17,6 +17,8 @@ use crate::DiskError;
 
 /// The longest time that a command waits in the queue without a wake-up.
 const LINGER: Duration = Duration::from_millis(5);
+/// Half of Rust's default, because a limit on the process's data counts each whole stack. No worker recurses.
+const STACK_BYTES: usize = 1 << 20;
 
 pub(crate) struct Worker<T> {
     /// Unbounded, because the core limits the bytes in flight (`Limits::store_in_flight`,
@@ -99,7 +101,8 @@ impl<T: Send + 'static> Worker<T> {
         let (is_idle, has_rung) = <(Arc<AtomicBool>, Arc<AtomicBool>)>::default();
         let sleeper = Sleeper { is_idle: is_idle.clone(), has_rung: has_rung.clone() };
         let queue = Queue { commands, sleeper };
-        let thread = std::thread::Builder::new().name(name.into()).spawn(move || work(queue));
+        let thread = std::thread::Builder::new().name(name.into()).stack_size(STACK_BYTES);
+        let thread = thread.spawn(move || work(queue));
         let thread = thread.map_err(|error| DiskError::io(Path::new(name), error))?;
         Ok(Self { queue: Some(sender), thread: Some(thread), is_idle, has_rung })
     }
