@@ -105,8 +105,9 @@ fn sharing() -> Sharing {
 fn check_accounts(input: &[u8]) {
     let mut identity = Identity::default();
     identity.checks_logins = true;
+    identity.accounts_without_jetstream = ["A", "B", "C"].map(String::from).into();
     let mut router = Router::new(identity, Limits::default(), 1);
-    router.share(&sharing());
+    sharing().apply(&mut router);
     let [a, b, c] = ["A", "B", "C"].map(|account| {
         let (client, mut user) = (router.accept(Time::ZERO, None, String::new()), User::default());
         user.account = account.into();

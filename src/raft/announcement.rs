@@ -29,32 +29,34 @@ pub(super) struct Announcement {
     /// The commit index last sent to the followers.
     pub(super) sent: Index,
     /// The time until which a later one may wait. A record does not reset it, so that a busy group seldom
-    /// changes its timer.
-    deferred_until: Option<Time>,
+    /// changes its timer. It is [`Time::ZERO`] if none may, which keeps every group smaller than an `Option`.
+    deferred_until: Time,
 }
 
 impl Announcement {
     pub(super) const fn new(sent: Index) -> Self {
-        Self { sent, deferred_until: None }
+        Self { sent, deferred_until: Time::ZERO }
     }
 
     /// Notes a patient ack of a new record.
     pub(super) fn defer(&mut self, context: &Context<'_>) {
         let delay = context.timers.heartbeat / DELAYS_PER_HEARTBEAT;
-        self.deferred_until.get_or_insert(context.now + delay);
+        self.deferred_until = self.deadline().unwrap_or(context.now + delay);
     }
 
-    pub(super) const fn deadline(&self) -> Option<Time> {
-        self.deferred_until
+    pub(super) fn deadline(&self) -> Option<Time> {
+        (self.deferred_until > Time::ZERO).then_some(self.deferred_until)
     }
 
     pub(super) fn deadline_reached(&mut self, now: Time) {
-        self.deferred_until.take_if(|until| *until <= now);
+        if self.deferred_until <= now {
+            self.deferred_until = Time::ZERO;
+        }
     }
 
     /// Whether the leader must announce this commit index now.
     pub(super) fn is_due(&self, commit: Index, all_are_patient: impl FnOnce() -> bool) -> bool {
-        self.sent < commit && !(self.deferred_until.is_some() && all_are_patient())
+        self.sent < commit && !(self.deadline().is_some() && all_are_patient())
     }
 }
 

@@ -6,6 +6,7 @@
 //! load. A full one need not wait while the [`Window`] has room. Only entries of the leader's own
 //! term count towards a commit (Raft paper, section 5.4.2).
 
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -61,7 +62,8 @@ pub(super) struct Leader {
     pub(super) beats: [Index; 2],
     /// While the leader's disk lags the commit index: its durable index, and the time since which
     /// that has not advanced.
-    stuck: Option<(Index, Time)>,
+    /// It is boxed, because most groups are idle and have none.
+    stuck: Option<Box<(Index, Time)>>,
     pub(super) last_sent: Time,
     /// The heartbeat intervals that have ended since the last record or sleep.
     pub(super) idle_beats: u8,
@@ -232,9 +234,9 @@ impl Leader {
     fn disk_is_stuck(&mut self, now: Time, view: &View<'_>, lost: Duration) -> bool {
         let durable = view.log.durable();
         let behind = durable < view.log.commit();
-        let before = self.stuck.filter(|(at, _)| *at == durable);
-        self.stuck = behind.then(|| before.unwrap_or((durable, now)));
-        self.stuck.is_some_and(|(_, since)| now.since(since) >= lost)
+        let before = self.stuck.take().filter(|stuck| stuck.0 == durable);
+        self.stuck = behind.then(|| before.unwrap_or_else(|| Box::new((durable, now))));
+        self.stuck.as_deref().is_some_and(|(_, since)| now.since(*since) >= lost)
     }
 }
 

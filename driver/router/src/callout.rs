@@ -43,6 +43,14 @@ impl Allowance {
     }
 }
 
+/// Ends a client's connection with this `-ERR`.
+pub fn expel(router: &mut Router, id: ConnectionId, error: &'static str) {
+    if router.connections.contains(id.0) {
+        router.fail(id, error);
+        router.sweep();
+    }
+}
+
 impl Connect {
     /// The level of the protocol: 1 if the client understands further `INFO`s, or else 0.
     pub const fn protocol(&self) -> i64 {

@@ -73,18 +73,18 @@ impl Imports {
     }
 }
 
-impl Router {
-    /// Replaces the imports and mappings of all accounts. Requests that have crossed still get their responses.
-    pub fn share(&mut self, sharing: &Sharing) {
-        let mut space = |name: &str| match name == sharing.system_account {
+impl Sharing {
+    /// Replaces a router's imports and mappings. Requests that have crossed still get their responses.
+    pub fn apply(&self, router: &mut Router) {
+        let mut space = |name: &str| match name == self.system_account {
             true => Space::System,
-            false => self.accounts.space_of(name),
+            false => router.accounts.space_of(name),
         };
         let (mut bridges, mut members) = (Vec::new(), SortedMap::<_, Member>::new());
-        for (name, mappings) in &sharing.mappings {
+        for (name, mappings) in &self.mappings {
             members.entry(space(name)).or_default().mappings = Some(Arc::clone(mappings));
         }
-        for (position, grant) in sharing.grants.iter().enumerate() {
+        for (position, grant) in self.grants.iter().enumerate() {
             let (importer, exporter) = (space(&grant.importer), space(&grant.exporter));
             let Member { streams, services, .. } = members.entry(importer).or_default();
             if grant.kind == SharingKind::Stream {
@@ -100,11 +100,11 @@ impl Router {
         }
         // Any server's JetStream may respond, so all must know the way back before the first request.
         for bridge in bridges.iter().filter(|bridge| bridge.grant.kind == SharingKind::Service) {
-            replies::listen(self, bridge.exporter);
+            replies::listen(router, bridge.exporter);
         }
-        (self.imports.bridges, self.imports.members) = (bridges, members);
-        shadows::rebuild(self);
-        self.sweep();
+        (router.imports.bridges, router.imports.members) = (bridges, members);
+        shadows::rebuild(router);
+        router.sweep();
     }
 }
 

@@ -311,14 +311,6 @@ impl Router {
         }
     }
 
-    /// Ends a client's connection with this `-ERR`.
-    pub fn expel(&mut self, id: ConnectionId, error: &'static str) {
-        if self.connections.contains(id.0) {
-            self.fail(id, error);
-            self.sweep();
-        }
-    }
-
     /// Forgets a connection whose socket is closed, and frees its ID.
     pub fn remove(&mut self, id: ConnectionId) -> Option<Connection> {
         self.close(id, "Client Closed");

@@ -203,7 +203,7 @@ pub(crate) struct Grant {
     pub(crate) response_threshold: Duration,
 }
 
-/// The checked imports and mappings of all accounts, for [`Router::share`](crate::Router::share).
+/// The checked imports and mappings of all accounts, which a driver [applies](Self::apply) to its router.
 #[derive(Clone, Debug, Default)]
 pub struct Sharing {
     pub(crate) grants: Vec<Arc<Grant>>,

@@ -135,7 +135,7 @@ impl Server {
         }
         let mut router = Router::new(identity, limits, randomness::draw());
         router.run_without_node();
-        router.share(&config.sharing()?);
+        config.sharing()?.apply(&mut router);
         let shared = Arc::new(Shared::new(router, gate, callout));
         importer.attach(&shared);
 

@@ -5,6 +5,7 @@
 
 use super::turn::Turn;
 use crate::consumer::Consumer;
+use crate::ids::Index;
 use crate::time::{Duration, Time};
 use crate::wire::RetentionPolicy;
 
@@ -18,6 +19,10 @@ pub(super) struct Lull {
     /// The start of the last lull, and the last step that it has kept back.
     began: Time,
     through: u64,
+    /// The last step that was left to the leader to send, and the leader's last record at that time.
+    released: (u64, Index),
+    /// The last step that is in a record. A released one may still be queued behind a full pipeline.
+    sent: u64,
     /// Whether a client has begun to wait for the steps.
     is_awaited: bool,
 }
@@ -31,7 +36,10 @@ impl Lull {
         is_idle: bool,
         mut awaited: impl Iterator<Item = u64>,
     ) {
-        let now = turn.context.now;
+        let (now, last_record) = (turn.context.now, turn.raft.last_index());
+        if last_record > self.released.1 {
+            self.sent = self.sent.max(self.released.0);
+        }
         // Under another policy, a publish or a request for the stream's info may wait for an ack.
         let keeps_messages =
             turn.source.is_some_and(|it| it.stream.config().retention == RetentionPolicy::Limits);
@@ -41,8 +49,7 @@ impl Lull {
             && keeps_messages
             && turn.context.pace.defers_commits
             && (1..=MAX_BYTES).contains(&turn.raft.queued_bytes())
-            // An uncommitted step may still be queued behind a full pipeline.
-            && awaited.all(|step| step <= turn.consumer.steps_committed());
+            && awaited.all(|step| step <= self.sent);
         if may_wait && !self.is_on {
             self.began = now;
         }
@@ -50,6 +57,10 @@ impl Lull {
         turn.raft.keeps_proposals = self.is_on;
         if self.is_on {
             self.through = turn.consumer.steps_proposed();
+        } else if turn.raft.queued_bytes() > 0 {
+            self.released = (turn.consumer.steps_proposed(), last_record);
+        } else {
+            self.sent = turn.consumer.steps_proposed();
         }
     }
 

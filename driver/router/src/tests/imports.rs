@@ -60,7 +60,7 @@ impl Mesh {
 
     fn share(&mut self, subjects: &Subjects) {
         let sharing = Sharing::new(&subjects.0, "$SYS").unwrap();
-        self.routers.iter_mut().for_each(|router| router.share(&sharing));
+        self.routers.iter_mut().for_each(|router| sharing.apply(router));
         self.settle();
     }
 
@@ -379,7 +379,7 @@ fn a_response_for_a_local_client_takes_no_route() {
     mesh.node_listens(0, "A", NEXT);
     let reader = mesh.member(0, "B", "SUB _INBOX.1 1|PUB a.CONSUMER.MSG.NEXT.S.C _INBOX.1 0||");
     let inbox = mesh.node_requests(0, "A").remove(0).reply;
-    let delivery = delivery(str::from_utf8(&inbox).unwrap(), 0);
+    let delivery = delivery(str::from_utf8(&inbox).unwrap(), 1);
     let command = ClientCommand::ForAccount(mesh.number(0, "A"), delivery.into());
     mesh.routers[0].perform(NOW, &command);
     let route = mesh.routers[0].routes["n1"];

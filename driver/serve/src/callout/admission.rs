@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jetwake_auth::{Applicant, ConnectOptions, Grant};
-use jetwake_router::callout::Allowance;
+use jetwake_router::callout::{Allowance, expel};
 use jetwake_router::{Connect, User};
 use tokio::task::AbortHandle;
 
@@ -115,7 +115,7 @@ fn shorten(text: &str) -> String {
 
 fn refuse(connection: &Registered, error: &'static str, cause: &str) {
     connection.note_cause(&format!("auth callout: {cause}"));
-    connection.shared.route(|router| router.expel(connection.id, error));
+    connection.shared.route(|router| expel(router, connection.id, error));
 }
 
 fn expire_after(connection: &Arc<Registered>, lifetime: Duration) -> AbortHandle {
@@ -123,7 +123,7 @@ fn expire_after(connection: &Arc<Registered>, lifetime: Duration) -> AbortHandle
     let expire = async move {
         tokio::time::sleep(lifetime).await;
         if let Some(connection) = connection.upgrade() {
-            connection.shared.route(|router| router.expel(connection.id, EXPIRED));
+            connection.shared.route(|router| expel(router, connection.id, EXPIRED));
         }
     };
     tokio::spawn(expire).abort_handle()

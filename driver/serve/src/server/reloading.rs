@@ -68,7 +68,7 @@ impl Server {
             state.settings.extend(events);
             let replaced = self.shared.gate.send_replace(Arc::new(gate));
             state.router.reconfigure(identity, limits);
-            state.router.share(&sharing);
+            sharing.apply(&mut state.router);
             replaced
         });
         self.monitoring.configure(config);
@@ -131,7 +131,7 @@ impl Server {
         let _replaced = self.shared.with(|state| {
             let replaced = self.shared.gate.send_replace(Arc::new(gate));
             state.router.reconfigure(identity, limits);
-            state.router.share(&sharing);
+            sharing.apply(&mut state.router);
             replaced
         });
         self.monitoring.switch(&config);
