@@ -65,8 +65,9 @@ func imports(c *cluster) []float64 {
 }
 
 func manyAccounts(c *cluster) []float64 {
-	n := c.withImporters(10_000)
-	c.logIn(n, "I9999").Close()
+	count := scaled(10_000)
+	n := c.withImporters(count)
+	c.logIn(n, fmt.Sprint("I", count-1)).Close()
 	time.Sleep(time.Second)
 	return []float64{n.memoryMiB()}
 }
