@@ -45,6 +45,8 @@ type operatorServer struct {
 func (c *cluster) newOperatorServer(name string, hasJetStream bool) operatorServer {
 	n := &node{name: name, url: freeAddresses(1)[0], data: filepath.Join(c.dir, name)}
 	s := operatorServer{n, newSigner(nkeys.PrefixByteOperator), filepath.Join(n.data, "accounts")}
+	// These keep jetwake's files in the run's directory, also without a store_dir.
+	n.environment = []string{"JETWAKE_NATS_DEFAULTS=true", "TMPDIR=" + n.data}
 	check(os.MkdirAll(s.accounts, 0o700))
 	claims := jwt.NewOperatorClaims(s.operator.public)
 	claims.SystemAccount = s.addAccount(false).public
@@ -52,6 +54,9 @@ func (c *cluster) newOperatorServer(name string, hasJetStream bool) operatorServ
 		n.url, must(claims.Encode(s.operator)), claims.SystemAccount, s.accounts)
 	if hasJetStream {
 		config += c.jetStreamBlock(n)
+	} else {
+		// Unlike nats-server, jetwake serve has JetStream by default.
+		config += "jetstream: disabled\n"
 	}
 	n.arguments = c.serverCommand(n.name, config)
 	c.nodes = append(c.nodes, n)
