@@ -30,7 +30,7 @@ func (t *trial) tryCallout(changes string) bool {
 	}
 	if hasUpdate {
 		account, _, _ := strings.Cut(strings.Replace(update, "_", ".", 1), ".")
-		t.record("update", t.push(d.reissue(account).apply(update), account))
+		t.record("update", t.pushUpdate(d, account, update, user))
 		if t.observe("after the update", user); user.hasEnded {
 			return true
 		}
@@ -48,9 +48,15 @@ func (t *trial) tryCallout(changes string) bool {
 	return true
 }
 
-// logInByCallout logs the part sentinel in to the account login, whose service responds with the parts
-// response and user. The user belongs to the account target at first. The client is nil if it is refused.
+// logInByCallout records the outcome of connectByCallout. The client is nil if it is refused.
 func (t *trial) logInByCallout(changes string) (*document, *client) {
+	d, user := t.connectByCallout(changes)
+	return d, t.finishLogin(user)
+}
+
+// connectByCallout connects the part sentinel to the account login, whose service responds with the
+// parts response and user. The user belongs to the account target at first.
+func (t *trial) connectByCallout(changes string) (*document, *client) {
 	changes = calloutAbbreviations.Replace(changes)
 	d := newDocument(t.keys, accountClaims("login"), accountClaims("target"),
 		`login.nats.authorization={"auth_users":["<U:service>"],"allowed_accounts":["<A:target>"]}`,
@@ -67,7 +73,7 @@ func (t *trial) logInByCallout(changes string) (*document, *client) {
 		panic("the service has received no request; the user has " + fate(user))
 	}
 	t.respondToCallout(d, service, service.takeMessages()[0])
-	return d, t.finishLogin(user)
+	return d, user
 }
 
 func (t *trial) respondToCallout(d *document, service *client, received message) {

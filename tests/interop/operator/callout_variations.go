@@ -2,7 +2,7 @@ package main
 
 import "strings"
 
-// The variations change the parts of logInByCallout. What follows " => " changes one account later.
+// The variations change the parts of connectByCallout. What follows " => " changes one account later.
 var calloutAbbreviations = strings.NewReplacer(
 	"SIGNED", issuedBy("user", "target-signer", "target"),
 	"SCOPED", scopedIn("user", "target"),
@@ -26,7 +26,7 @@ var admittedCallouts = []string{
 	`target.nats.default_permissions.pub.deny=["a.x"]`, `login.nats.default_permissions.pub.deny=["a.x"]`,
 	`target.nats.limits.subs=3 & target.nats.limits.payload=128`, `target.nats.limits.conn=1`, `user.nats.src=["127.0.0.0/8"]`,
 	`user.nats.bearer_token=true`, `user.nats.bearer_token=true & target.nats.limits.disallow_bearer=true`,
-	`target.nats.revocations.*=<now-1001>`, `target.nats.revocations.*=<now-1000>`,
+	`target.nats.revocations.*=<now-1001>`,
 	// Scopes.
 	`SCOPED`, `SCOPED & target_scope.template.pub.allow=["t.{{name()}}","t.{{tag(team)}}.{{account-tag(region)}}"]`,
 	`SCOPED & target_scope.template.subs=3 & target_scope.template.payload=64`,

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"encoding/json"
 	"slices"
 	"strings"
 
@@ -17,7 +18,19 @@ const (
 	repeatedKey       deliberateDifference = "a repeated JSON key is refused"
 	noSubscriptions   deliberateDifference = "a client that may have no subscriptions is refused at once"
 	subscriptionLimit deliberateDifference = "a client that is exactly at a new subscription limit stays"
+	uncoveredUser     deliberateDifference = "a revocation closes only the users that it covers"
+	revokedCallout    deliberateDifference = "a revocation applies to the users of a callout"
+	scopedBearer      deliberateDifference = "disallow_bearer closes the users that are bearers through their scope"
+	widerWildcard     deliberateDifference = "the allow rule a.* does not admit a subscription to a.>"
+	newPayloadLimit   deliberateDifference = "a client gets a new INFO when its payload limit changes"
+	unsetLimit        deliberateDifference = "an unset limit is shown as -1"
+	unusableTier      deliberateDifference = "only the tiers R1 to R5 are shown"
+	olderStream       deliberateDifference = "a stream that is older than the tiers counts in the tier of its replicas"
+	severalReplicas   deliberateDifference = "a single server refuses several replicas before it checks the account's limits"
+	oversizedMessage  deliberateDifference = "a first message that is larger than the storage limit is refused"
 )
+
+const authorizationViolation = "-ERR 'Authorization Violation', closed"
 
 // recordDeliberate compares jetwake's outcome with the rule's, in place of nats-server's.
 func (t *trial) recordDeliberate(rule deliberateDifference, outcome, required string) {
@@ -25,6 +38,53 @@ func (t *trial) recordDeliberate(rule deliberateDifference, outcome, required st
 		outcome = required
 	}
 	t.record("by the rule that "+string(rule), outcome)
+}
+
+// amends tells whether the caller must change what nats-server has done into what a rule requires.
+// What jetwake has done is never changed.
+func (t *trial) amends(rule deliberateDifference, applies bool) bool {
+	if t.server.isJetwake || !applies {
+		return false
+	}
+	if !slices.Contains(t.amendments, rule) {
+		t.amendments = append(t.amendments, rule)
+	}
+	return true
+}
+
+// amendSubscriptions adds the refusal of a.> if a.x.y is refused. nats-server matches the > of a
+// subscription as an ordinary token. No case has a deny rule that covers a.x.y but not a.>.
+func (t *trial) amendSubscriptions(events []string) []string {
+	const (
+		narrow = `-ERR 'Permissions Violation for Subscription to "a.x.y"'`
+		wide   = `-ERR 'Permissions Violation for Subscription to "a.>"'`
+	)
+	if t.amends(widerWildcard, slices.Contains(events, narrow) && !slices.Contains(events, wide)) {
+		return append(events, wide)
+	}
+	return events
+}
+
+// pushUpdate changes and pushes an account whose clients have no payload limits of their own.
+func (t *trial) pushUpdate(d *document, part, changes string, clients ...*client) string {
+	// nats-server sends an INFO with the former limit after its first PONG.
+	for _, c := range clients {
+		c.flush()
+	}
+	path := part + ".nats.limits.payload"
+	former := d.get(path)
+	outcome := t.push(d.reissue(part).apply(changes), part)
+	if d.get(path) == former {
+		return outcome
+	}
+	limit := must(d.get(path).(json.Number).Int64())
+	for _, c := range clients {
+		if t.amends(newPayloadLimit, true) {
+			c.info.MaxPayload = limit
+		}
+		c.await(func() bool { return c.info.MaxPayload == limit })
+	}
+	return outcome
 }
 
 func hasTrustedIssuer(d *document, part string) bool {
@@ -90,7 +150,7 @@ func deliberateCases() (cases []testCase) {
 	refusesPush(repeatedKey, `account.iat=<now-999> & account_signing.repeat="name"`)
 	add(repeatedKey, " in a user", func(t *trial, d *document, _ *client) {
 		c := t.connect("repeated", d.apply(`user_signing.repeat="name"`), "user")
-		t.recordDeliberate(repeatedKey, fate(c), "-ERR 'Authorization Violation', closed")
+		t.recordDeliberate(repeatedKey, fate(c), authorizationViolation)
 	})
 	add(expiredPush, "", func(t *trial, d *document, user *client) {
 		t.record("push", t.push(d.reissue("account").apply(`account.exp=<now-60>`), "account"))
@@ -98,7 +158,7 @@ func deliberateCases() (cases []testCase) {
 			user.awaitEnd()
 		}
 		t.recordDeliberate(expiredPush, fate(user)+"; "+fate(t.connect("later", d, "user")),
-			"-ERR 'Account Authentication Expired', closed; -ERR 'Authorization Violation', closed")
+			"-ERR 'Account Authentication Expired', closed; "+authorizationViolation)
 	})
 	add(subscriptionLimit, "", func(t *trial, d *document, user *client) {
 		user.send("SUB a.x 1\r\nSUB a.y 2")
@@ -107,5 +167,18 @@ func deliberateCases() (cases []testCase) {
 		user.send("SUB b.x 3")
 		t.recordDeliberate(subscriptionLimit, fate(user), "-ERR 'maximum subscriptions exceeded', open")
 	})
-	return cases
+	add(olderStream, "", func(t *trial, d *document, _ *client) {
+		t.mustPush(d.reissue("account").apply(flatLimits), "account")
+		c := t.logInForAPI(d, "owner")
+		t.callAPI(c, "the older stream", "$JS.API.STREAM.CREATE.A", `{"name":"A","storage":"memory"}`)
+		t.mustPush(d.reissue("account").apply(`account.nats.limits.mem_storage= & account.nats.limits.disk_storage=`,
+			`account.nats.limits.streams= & account.nats.limits.consumer=`,
+			tieredLimits, `account.nats.limits.tiered_limits.R1.streams=1`), "account")
+		outcome, _ := c.request("$JS.API.STREAM.CREATE.B", `{"name":"B","storage":"memory"}`)
+		t.recordDeliberate(olderStream, outcome, tooManyStreams)
+	})
+	return append(cases, testCase{"deliberate", string(revokedCallout), standard, func(t *trial) {
+		_, user := t.connectByCallout(`target.nats.revocations.*=<now-1000>`)
+		t.recordDeliberate(revokedCallout, fate(user), authorizationViolation)
+	}})
 }

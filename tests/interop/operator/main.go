@@ -1,5 +1,5 @@
 // Command operator runs the same cases against nats-server and jetwake in operator mode, prints what
-// they do differently, and fails if there is any such thing. deliberate.go has the intended differences.
+// they do differently, and fails if there is any such thing. deliberate.go names the intended differences.
 package main
 
 import (

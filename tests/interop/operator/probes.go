@@ -23,7 +23,7 @@ func (t *trial) probePermissions(c *client) {
 			c.send("SUB %s probe\r\nUNSUB probe", t.keys.expand(subject))
 		}
 	}
-	t.observe("subscribing", c)
+	t.observeAmended("subscribing", c, t.amendSubscriptions)
 }
 
 // probeDelivery shows what a wildcard receives of a peer's requests, and how often the client may respond.

@@ -48,6 +48,11 @@ func report(results []result) bool {
 				fmt.Printf("    %s: %q\n", label, r.reference.observations[label])
 			}
 		}
+		if len(problems) > 0 || *isVerbose {
+			for _, rule := range r.reference.amendments {
+				fmt.Println("    nats-server's observations are amended by the rule that", rule)
+			}
+		}
 		if tallies[r.group] == nil {
 			groups, tallies[r.group] = append(groups, r.group), &tally{}
 		}

@@ -27,6 +27,8 @@ type trial struct {
 	failures          []string
 	admitted, refused int
 	hasDiverged       bool
+	// The rules by which observations of nats-server have been changed.
+	amendments []deliberateDifference
 }
 
 func runTrial(c testCase, s *server, reference *trial) (t *trial) {
@@ -64,12 +66,17 @@ func (t *trial) record(label string, events ...string) {
 
 // observe records what a client has received up to a PONG. A PONG does not wait for the effects of
 // other connections, so the client also waits for as many events as nats-server has sent.
-func (t *trial) observe(step string, c *client) (events []string) {
+func (t *trial) observe(step string, c *client) []string {
+	return t.observeAmended(step, c, func(events []string) []string { return events })
+}
+
+// observeAmended is observe with a function that applies a deliberate difference to the events.
+func (t *trial) observeAmended(step string, c *client, amend func([]string) []string) []string {
 	label := c.name + ", " + step
 	if c.flush() && t.reference != nil && !t.hasDiverged {
-		c.await(func() bool { return len(c.events) >= len(t.reference.observations[label]) })
+		c.await(func() bool { return len(amend(slices.Clone(c.events))) >= len(t.reference.observations[label]) })
 	}
-	events = c.take()
+	events := amend(c.take())
 	t.record(label, events...)
 	return events
 }

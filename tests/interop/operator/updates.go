@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -13,7 +14,7 @@ var accountUpdates = []string{
 	`account.nats.revocations.<U:plain>=<now-1000>`, `account.nats.revocations.<U:plain>=<now-1001>`,
 	`account.nats.revocations.<U:scoped>=<now+0>`, `account.nats.revocations.<U:bearer>=<now+0>`,
 	`account.nats.revocations.*=<now-1000>`, `account.nats.revocations.*=<now-1001>`,
-	`signed.iat=<now-10> => account.nats.revocations.*=<now-500>`, `plain.iat= => account.nats.revocations.<U:stranger>=1`,
+	`signed.iat=<now-10> => account.nats.revocations.*=<now-500>`, `plain.iat= => account.nats.revocations.<U:plain>=1`,
 	// Signing keys and scopes.
 	`account.nats.signing_keys=[]`, `account_scope=`, `account.nats.signing_keys=["<A:account-signer>","<A:added>"]`,
 	`account.nats.signing_keys=["<A:replacement>"]`, `account_scope= & account.nats.signing_keys=["<A:account-signer>","<A:account-scoped>"]`,
@@ -30,7 +31,16 @@ var accountUpdates = []string{
 	`account.nats.limits.conn=5 => account.nats.limits.conn=7`,
 	`account.nats.limits.payload=64`, `account.nats.limits.payload=64 => account.nats.limits.payload=128`,
 	`account.nats.limits.subs=5`, `account.nats.limits.subs=2`, `account.nats.limits.subs=4 => account.nats.limits.subs=-1`,
-	`account.nats.limits.disallow_bearer=true`, `template.bearer_token=true => account.nats.limits.disallow_bearer=true`,
+	`account.nats.limits.disallow_bearer=true`,
+}
+
+// Such changes after which a deliberate difference decides the fate of one user.
+var deliberateUpdates = []struct {
+	rule                deliberateDifference
+	changes, part, fate string
+}{
+	{uncoveredUser, `plain.iat= => account.nats.revocations.<U:stranger>=1`, "plain", "open"},
+	{scopedBearer, `template.bearer_token=true => account.nats.limits.disallow_bearer=true`, "scoped", authorizationViolation},
 }
 
 // Changes to a request for the deletion of an account that has open connections.
@@ -59,7 +69,7 @@ func updateCases() (cases []testCase) {
 		cases = append(cases, testCase{"update", changes, standard, func(t *trial) {
 			first, update := splitUpdate(abbreviations.Replace(changes))
 			d, clients := t.openConnections(first)
-			t.record("push", t.push(d.reissue("account").apply(update), "account"))
+			t.record("push", t.pushUpdate(d, "account", update, clients...))
 			// nats-server closes in the background for this limit alone, so a PONG can overtake the end.
 			if fmt.Sprint(d.get("account.nats.limits.subs")) == "2" {
 				for place, user := range openUsers {
@@ -69,6 +79,22 @@ func updateCases() (cases []testCase) {
 				}
 			}
 			t.probeOpenConnections(d, clients)
+		}})
+	}
+	for _, u := range deliberateUpdates {
+		cases = append(cases, testCase{"update", u.changes, standard, func(t *trial) {
+			first, update := splitUpdate(abbreviations.Replace(u.changes))
+			d, clients := t.openConnections(first)
+			place := slices.IndexFunc(clients, func(c *client) bool { return c.name == u.part })
+			affected := clients[place]
+			affected.send("UNSUB 0")
+			t.observe("unsubscribing before the change", affected)
+			t.record("push", t.pushUpdate(d, "account", update, clients...))
+			t.probeOpenConnections(d, slices.Delete(clients, place, place+1))
+			if t.server.isJetwake && u.fate != "open" {
+				affected.awaitEnd()
+			}
+			t.recordDeliberate(u.rule, fate(affected), u.fate)
 		}})
 	}
 	for _, changes := range deletions {
