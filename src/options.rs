@@ -12,7 +12,7 @@ mod server;
 mod sharding;
 
 pub use clients::{AccountOptions, ClientOptions, ConfiguredStream};
-pub use quotas::{AccountQuota, Quotas, ServerLimits, StorageQuota};
+pub use quotas::{AccountQuota, Quotas, ServerLimits, StorageQuota, Tier};
 pub use server::ServerOptions;
 pub use sharding::Sharding;
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::ClientMessage;
 use crate::ids::ByteCount;
 use crate::ledger::Part;
-use crate::options::{AccountOptions, Quotas, ServerLimits, ServerOptions};
+use crate::options::{AccountOptions, Quotas, ServerLimits, ServerOptions, Tier};
 
 /// An event from the connection to the NATS server that JetStream clients use. A node ignores these
 /// events unless [`Options::clients`](crate::options::Options::clients) is set.
@@ -138,4 +138,8 @@ pub enum ClientEvent {
     /// [`Options::one_way_commits`](crate::Options::one_way_commits), it is also a follower's news of a commit,
     /// for at most 1/200 of a heartbeat interval.
     DeferCommits,
+    /// Replaces the tiers of all accounts that have any, by their names. They take the place of such an
+    /// account's [quota](Self::Quotas). It can create only streams that have a tier, and its other
+    /// streams keep their messages but take no more.
+    Tiers(Vec<(String, Vec<Tier>)>),
 }

@@ -464,6 +464,7 @@ impl Groups {
         group.close(&mut self.context());
         self.usage.changed_by_type(group.account, group.charged, [0; 2]);
         self.usage.set_in_flight(group.account, id, None);
+        self.usage.count_in_tier(group.account, id, None);
         self.usage.set_arriving(group.account, &mut group.arriving, [0; 2]);
         self.pace.count_stored(group.charged, [0; 2]);
         self.footprint.remove(&group);

@@ -32,6 +32,7 @@ impl Charge {
         }
         if usage.is_metering() {
             let (stream, limit) = (group.stream()?, context.limits.account_bytes.get());
+            usage.count_in_tier(account, group.id, Some((stream.config(), group.charged)));
             usage.set_in_flight(account, group.id, None);
             context.stored =
                 usage.stored_for(account, stream.config(), stream.stored_bytes(), limit);
@@ -39,7 +40,7 @@ impl Charge {
         let pace = &mut *context.pace;
         (pace.arriving, pace.has_ample_room) =
             (usage.arrivals.node, !is_near && !usage.is_metering());
-        pace.account_has_arrivals = !pace.has_ample_room && usage.has_arrivals(account);
+        pace.account_has_arrivals = !pace.has_ample_room && usage.has_arrivals(account, group.id);
         if pace.account_has_arrivals {
             let expected = stored.account.saturating_add(usage.arrivals.of(account));
             context.stored.account = context.stored.account.max(expected);
@@ -69,6 +70,10 @@ impl Charge {
         self.count_in_flight(usage, group);
         count_stored(group, context);
         usage.changed_by_type(group.account, self.before, group.charged);
+        if usage.is_metering() {
+            let stream = group.stream().map(|stream| (stream.config(), group.charged));
+            usage.count_in_tier(group.account, group.id, stream);
+        }
     }
 }
 

@@ -1,11 +1,13 @@
 //! Storage accounting: the message bytes on a node, in total and per account.
 
 pub(crate) mod arrivals;
+mod tiers;
 
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use self::arrivals::{Arrivals, MARGIN, near_limits};
+use self::tiers::Tiers;
 use crate::ids::GroupId;
 use crate::limits::Limits;
 use crate::options::{AccountQuota, Quotas};
@@ -45,6 +47,7 @@ pub struct Usage {
     numbers: SortedMap<String, AccountNumber>,
     /// By account, the bytes that the publishes in flight in other shards will add.
     flying_elsewhere: SortedMap<AccountNumber, [u64; 2]>,
+    tiers: Tiers,
     pub(crate) arrivals: Arrivals,
     /// What the other shards have yet to learn, if there are any.
     pub(crate) unshared: Option<SortedMap<AccountNumber, Growth>>,
@@ -56,6 +59,8 @@ pub(crate) struct Growth {
     stored: [u64; 2],
     arriving: [u64; 2],
     in_flight: [u64; 2],
+    /// Whether it is a tier's, whose bytes its account counts too.
+    is_of_tier: bool,
 }
 
 /// Replaces one part of a sum.
@@ -63,7 +68,7 @@ pub(crate) fn replace_part(sum: &mut [u64; 2], before: [u64; 2], now: [u64; 2]) 
     *sum = [0, 1].map(|at| sum[at].wrapping_add(now[at]).wrapping_sub(before[at]));
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Metered {
     quota: AccountQuota,
     /// The bytes in memory and in files that the other nodes have last announced.
@@ -119,10 +124,10 @@ impl Usage {
         for (name, &quota) in &quotas.accounts {
             if quota.memory.total.or(quota.files.total).is_some() {
                 let account = self.account(name);
-                let (elsewhere, flights, in_flight) = Default::default();
-                self.metered.insert(account, Metered { quota, elsewhere, flights, in_flight });
+                self.metered.insert(account, Metered { quota, ..Metered::default() });
             }
         }
+        self.meter_tiers(&quotas);
         self.quotas = quotas;
     }
 
@@ -144,6 +149,7 @@ impl Usage {
         id: GroupId,
         flight: Option<(&StreamConfig, u64)>,
     ) {
+        let account = self.tiers.meter_of(id).unwrap_or(account);
         let Some(Metered { flights, in_flight, .. }) = self.metered.get_mut(&account) else {
             return;
         };
@@ -195,13 +201,16 @@ impl Usage {
         let before = bytes.iter().sum();
         replace_part(bytes, [0; 2], growth.stored);
         let now = bytes.iter().sum();
-        self.changed(account, (before, now));
+        if !growth.is_of_tier {
+            self.changed(account, (before, now));
+        }
     }
 
-    /// Whether a limit or quota counts publishes in flight of this account.
-    pub(crate) fn has_arrivals(&self, account: AccountNumber) -> bool {
-        let own = self.metered.get(&account).map(|it| &it.in_flight);
-        let mut metered = own.into_iter().chain(self.flying_elsewhere.get(&account));
+    /// Whether a limit or quota of a stream counts publishes in flight of its account.
+    pub(crate) fn has_arrivals(&self, account: AccountNumber, stream: GroupId) -> bool {
+        let meter = self.tiers.meter_of(stream).unwrap_or(account);
+        let own = self.metered.get(&meter).map(|it| &it.in_flight);
+        let mut metered = own.into_iter().chain(self.flying_elsewhere.get(&meter));
         self.arrivals.of(account) > 0 || metered.any(|bytes| *bytes != [0; 2])
     }
 
@@ -258,14 +267,15 @@ impl Usage {
         limit: u64,
     ) -> Stored {
         let mut stored = self.stored(account);
-        if let Some(Metered { quota, elsewhere, .. }) = self.metered.get(&account)
+        let meter = self.tiers.meter_for(account, config).unwrap_or(account);
+        if let Some(Metered { quota, elsewhere, .. }) = self.metered.get(&meter)
             && let Some(total) = quota.of(config.storage).total
         {
             let at = usize::from(config.storage == StorageType::File);
             let replicas = config.num_replicas.max(1).unsigned_abs();
             // The announcements lag, but the other replicas are about to hold as much as this one.
             let elsewhere = elsewhere[at].max(own.saturating_mul(replicas - 1));
-            let here = self.taken(account, at);
+            let here = self.taken(meter, at);
             let room = total.saturating_sub(here).saturating_sub(elsewhere) / replicas;
             stored.account = stored.account.max(limit.saturating_sub(room));
         }

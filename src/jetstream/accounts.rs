@@ -20,6 +20,7 @@ use crate::exchange::{ToCoordinator, ToShard, ToSibling};
 use crate::groups::Groups;
 use crate::ids::{GroupId, RequestId};
 use crate::options::{AccountOptions, Quotas};
+use crate::sorted::SortedSet;
 use crate::time::Time;
 use crate::wake::Wake;
 use crate::wire::ClientInfo;
@@ -152,9 +153,9 @@ impl Accounts {
         groups: &mut Groups,
         accounts: Vec<AccountOptions>,
     ) -> Result<(), &'static str> {
-        let is_usable = |(position, one): (usize, &AccountOptions)| {
-            AccountOptions::is_valid_name(&one.name)
-                && accounts.iter().take(position).all(|other| other.name != one.name)
+        let mut names = SortedSet::new();
+        let is_usable = |one: &AccountOptions| {
+            AccountOptions::is_valid_name(&one.name) && names.insert(one.name.clone())
         };
         let served = self.further.iter().map(|account| &account.link().account);
         let kept = accounts.iter().take(self.further.len()).map(|account| &account.name);
@@ -162,7 +163,7 @@ impl Accounts {
             return Err("further accounts need a meta group and a leaf connection");
         } else if accounts.len() > AccountOptions::MAX_COUNT || !served.eq(kept) {
             return Err("the accounts are too many, or do not begin with those that are served");
-        } else if !accounts.iter().enumerate().all(is_usable) {
+        } else if !accounts.iter().all(is_usable) {
             return Err("an account's name is invalid or repeated");
         }
         for (number, AccountOptions { name, max_bytes, .. }) in (1..).zip(&accounts) {
@@ -184,6 +185,10 @@ impl Accounts {
     fn apply_quotas(&mut self, groups: &mut Groups) {
         let quotas = (!groups.out.clients.is_importing).then(|| self.quotas.clone());
         groups.usage.set_quotas(quotas.unwrap_or_default());
+        for group in groups.slots.iter() {
+            let stream = group.stream().map(|stream| (stream.config(), group.stored_by_type()));
+            groups.usage.count_in_tier(group.account, group.id, stream);
+        }
         self.share_limits(groups);
         self.with_each(groups, |account, groups| account.parts.link.review_quota(groups));
     }
@@ -257,7 +262,11 @@ impl Accounts {
                 }
             }
             ClientEvent::Quotas(quotas) => {
-                self.quotas = *quotas;
+                self.quotas = Quotas { tiers: core::mem::take(&mut self.quotas.tiers), ..*quotas };
+                self.apply_quotas(groups);
+            }
+            ClientEvent::Tiers(tiers) => {
+                self.quotas.tiers = tiers.into_iter().collect();
                 self.apply_quotas(groups);
             }
             ClientEvent::Importing(_) => {

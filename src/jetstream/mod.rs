@@ -111,6 +111,7 @@ impl JetStream {
             ClientEvent::ServeAccounts(_)
             | ClientEvent::EnabledAccounts(_)
             | ClientEvent::Quotas(_)
+            | ClientEvent::Tiers(_)
             | ClientEvent::Standalone
             | ClientEvent::Holds(..)
             | ClientEvent::OfAccount(..) => {}
@@ -317,6 +318,7 @@ impl JetStream {
             Notice::Reported(id) => self.api.note_reported(groups, id),
             Notice::Remind(reminder) => self.api.take_reminder(groups, link, reminder),
             Notice::Usage(usage) => link.record_usage(groups, sender, usage),
+            Notice::TierUsage(tiers) => link.record_tier_usage(groups, sender, tiers),
             Notice::Disconnected if groups.siblings.is_home() => {
                 self.api.note_disconnected(groups, sender);
                 if connected {

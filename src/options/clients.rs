@@ -83,7 +83,7 @@ pub struct AccountOptions {
 
 impl AccountOptions {
     /// The most accounts that a node serves besides the global one.
-    pub const MAX_COUNT: usize = 4096;
+    pub const MAX_COUNT: usize = 16_384;
 
     /// Describes an account without limits.
     pub const fn new(name: String) -> Self {

@@ -2,11 +2,12 @@
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
 use crate::time::Duration;
-use crate::wire::StorageType;
+use crate::wire::{ApiError, StorageType};
 
 /// Limits on the streams of all accounts, and of single ones. Every node of a cluster needs the same.
 /// Lowering one removes nothing.
@@ -19,6 +20,23 @@ pub struct Quotas {
     pub default_max_consumers: u32,
     /// The limits of accounts, by name.
     pub accounts: BTreeMap<String, AccountQuota>,
+    /// The accounts with tiers, which have [an event of their own](crate::event::ClientEvent::Tiers).
+    #[serde(skip)]
+    pub(crate) tiers: BTreeMap<String, Vec<Tier>>,
+}
+
+/// An account's limits for its streams with one number of replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Tier {
+    /// The number of replicas. nats-server calls the tier `R` with this number.
+    pub replicas: u8,
+    /// The limits. Their totals count each message once, whatever the number of replicas.
+    pub quota: AccountQuota,
+    /// Maximum streams; zero means unlimited.
+    pub max_streams: u64,
+    /// Maximum consumers with this number of replicas, on each stream; zero means unlimited.
+    pub max_consumers: u64,
 }
 
 /// An account's limits beside those of its [`AccountOptions`](super::AccountOptions).
@@ -70,6 +88,38 @@ pub struct ServerLimits {
 impl Quotas {
     pub(crate) fn account(&self, name: &str) -> AccountQuota {
         self.accounts.get(name).copied().unwrap_or_default()
+    }
+
+    /// The tier for a number of replicas, or `None` if the account has no tiers.
+    pub(crate) fn tier(&self, account: &str, replicas: i64) -> Result<Option<Tier>, ApiError> {
+        let Some(tiers) = self.tiers.get(account) else { return Ok(None) };
+        let tier = tiers.iter().find(|tier| tier.holds(replicas));
+        tier.copied().map(Some).ok_or(ApiError::NO_LIMITS)
+    }
+}
+
+impl Tier {
+    /// A tier without limits.
+    pub fn new(replicas: u8) -> Self {
+        Self { replicas, quota: AccountQuota::default(), max_streams: 0, max_consumers: 0 }
+    }
+
+    /// The number of the tier for a configuration's `num_replicas`, in which zero means one.
+    pub(crate) fn number(replicas: i64) -> u8 {
+        replicas.max(1).try_into().unwrap_or(u8::MAX)
+    }
+
+    pub(crate) fn holds(&self, replicas: i64) -> bool {
+        self.replicas == Self::number(replicas)
+    }
+
+    /// The limits with totals that count every replica, as those of an account without tiers do.
+    pub(crate) fn quota_of_all_replicas(&self) -> AccountQuota {
+        let mut quota = self.quota;
+        for total in [&mut quota.memory.total, &mut quota.files.total].into_iter().flatten() {
+            *total = total.saturating_mul(self.replicas.into());
+        }
+        quota
     }
 }
 

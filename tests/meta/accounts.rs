@@ -1,7 +1,7 @@
 //! Several accounts in one cluster, each with a connection of its own.
 
 use jetwake::event::ClientEvent;
-use jetwake::options::{AccountOptions, Quotas, ServerOptions};
+use jetwake::options::{AccountOptions, Quotas, ServerOptions, Tier};
 use jetwake::time::Duration;
 use serde_json::{Value, json};
 
@@ -192,10 +192,6 @@ fn a_quota_counts_every_replica_in_the_cluster_and_removes_nothing() {
     assert_eq!(code(&change(&mut servers, "CREATE", in_memory)), Some(10028));
     assert_eq!(code(&change(&mut servers, "CREATE", replicated(3334))), Some(10047));
     servers.js_create(replicated(-1));
-    let fill = |servers: &mut Servers, stream: &str| {
-        let codes = (0..20).map(|_| code(&servers.js_publish(stream, &"x".repeat(1000))));
-        codes.take_while(|code| *code != Some(10002)).count()
-    };
     assert_eq!(fill(&mut servers, "R"), 3);
     ok(servers.js("STREAM.PURGE.R", ""));
     // Placement gives each server one of them.
@@ -215,6 +211,65 @@ fn a_quota_counts_every_replica_in_the_cluster_and_removes_nothing() {
     ok(servers.js("STREAM.DELETE.X", ""));
     servers.wait(SETTLE);
     assert_eq!(fill(&mut servers, "Y"), 1);
+}
+
+/// Gives the account `B` tiers, each with its replicas and its bytes in files, and room for two streams.
+fn set_tiers(servers: &mut Servers, tiers: &[(u8, u64)]) {
+    let tier = |&(replicas, bytes): &(u8, u64)| {
+        let mut tier = Tier::new(replicas);
+        (tier.quota.files.total, tier.max_streams, tier.max_consumers) = (Some(bytes), 2, 1);
+        tier
+    };
+    let event = ClientEvent::Tiers(vec![("B".into(), tiers.iter().map(tier).collect())]);
+    (0..3).for_each(|at| servers.account(0).client_event(at, event.clone()));
+    servers.account(2).wait(SETTLE);
+}
+
+fn fill(servers: &mut Servers, stream: &str) -> usize {
+    servers.wait(SETTLE);
+    let codes = (0..20).map(|_| code(&servers.js_publish(stream, &"x".repeat(1000))));
+    codes.take_while(|code| *code != Some(10002)).count()
+}
+
+#[test]
+fn each_tier_has_its_own_limits_in_the_whole_cluster() {
+    let mut servers = servers();
+    set_tiers(&mut servers, &[(1, 5500), (3, 3500)]);
+    let stream = |name: &str, replicas: u8, bytes: i64| json!({ "name": name, "num_replicas": replicas, "max_bytes": bytes });
+    assert_eq!(code(&change(&mut servers, "CREATE", stream("R", 2, -1))), Some(10120));
+    assert_eq!(code(&change(&mut servers, "CREATE", stream("R", 3, 3501))), Some(10047));
+    for (name, replicas) in [("R", 3), ("X", 1), ("Y", 1)] {
+        servers.js_create(stream(name, replicas, -1));
+    }
+    assert_eq!(code(&change(&mut servers, "CREATE", stream("Z", 1, -1))), Some(10027));
+    assert_eq!(code(&change(&mut servers, "UPDATE", stream("R", 1, -1))), Some(10027));
+    assert_eq!(["R", "X", "Y"].map(|name| fill(&mut servers, name)), [3, 5, 0]);
+    servers.js_consumer("R", "C", json!({}));
+    let second = json!({ "stream_name": "R", "config": { "durable_name": "D" } });
+    assert_eq!(code(&servers.js("CONSUMER.CREATE.R.D", &second.to_string())), Some(10026));
+    servers.js_consumer("R", "SINGLE", json!({ "num_replicas": 1 }));
+    let bytes = servers.js("STREAM.INFO.R", "")["state"]["bytes"].as_u64().unwrap();
+    let tiers = servers.js("INFO", "")["tiers"].take();
+    let shown =
+        |tier: &str| ["streams", "consumers", "storage"].map(|key| tiers[tier][key].clone());
+    assert_eq!(shown("R3"), [1, 1, 3 * bytes].map(Value::from));
+    assert_eq!(shown("R1"), [2, 1, bytes / 3 * 5].map(Value::from));
+    assert_eq!(tiers["R3"]["limits"]["max_storage"], 3500);
+}
+
+#[test]
+fn a_streams_bytes_move_with_it_between_tiers_and_stay_without_one() {
+    let mut servers = servers();
+    servers.account(2).js_create(json!({ "name": "X" }));
+    servers.js_create(json!({ "name": "Y" }));
+    (0..4).for_each(|_| _ = ok(servers.js_publish("X", &"x".repeat(1000))));
+    set_tiers(&mut servers, &[(1, 5500), (3, 6500)]);
+    assert_eq!(fill(&mut servers, "Y"), 1);
+    ok(change(&mut servers, "UPDATE", json!({ "name": "X", "num_replicas": 3 })));
+    assert_eq!(["X", "Y"].map(|name| fill(&mut servers, name)), [2, 4]);
+    set_tiers(&mut servers, &[(1, 20_000)]);
+    assert_eq!((fill(&mut servers, "X"), messages(&mut servers, "X")), (0, 6.into()));
+    assert_eq!(fill(&mut servers, "Y"), 14);
 }
 
 #[test]

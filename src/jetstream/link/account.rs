@@ -4,6 +4,8 @@
 //!
 //! Upstream: `JetStreamUsage` in `server/jetstream.go`.
 
+use alloc::vec::Vec;
+
 use super::{Link, send_notice};
 use crate::exchange::ToSibling;
 use crate::groups::Groups;
@@ -12,7 +14,7 @@ use crate::ids::PeerId;
 use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::usage::replace_part;
-use crate::wire::control::{Notice, Usage};
+use crate::wire::control::{Notice, TierUsage, Usage};
 
 /// The delay after which a change in a node's usage is announced.
 const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(250);
@@ -23,6 +25,7 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) struct Accounting {
     own: Usage,
     others: SortedMap<PeerId, Usage>,
+    tiers_of_others: SortedMap<PeerId, Vec<TierUsage>>,
     announce_at: Option<Time>,
 }
 
@@ -30,6 +33,11 @@ impl Accounting {
     pub(super) const fn deadline(&self) -> Option<Time> {
         self.announce_at
     }
+}
+
+/// Whether a server's usage counts, which ends with its removal.
+fn is_member(groups: &Groups, peer: &PeerId) -> bool {
+    groups.view.meta.as_ref().is_none_or(|meta| meta.presence.members.contains(peer))
 }
 
 fn add(sum: &mut Usage, usage: Usage) {
@@ -82,6 +90,10 @@ impl Link {
     pub(crate) fn announce_usage_if_due(&mut self, groups: &mut Groups) {
         if self.accounting.announce_at.take_if(|due| *due <= groups.now).is_some() {
             send_notice(groups, Notice::Usage(self.accounting.own));
+            let tiers = groups.usage.tiers_of(&self.account);
+            if !tiers.is_empty() {
+                send_notice(groups, Notice::TierUsage(tiers));
+            }
             self.review_quota(groups);
         }
     }
@@ -93,7 +105,12 @@ impl Link {
         }
         let all = self.bytes_in_cluster(groups);
         let elsewhere = [0, 1].map(|at| all[at] - self.accounting.own.bytes[at]);
-        if groups.usage.set_elsewhere(&self.account, elsewhere) && groups.siblings.is_home() {
+        let mut is_metered = groups.usage.set_elsewhere(&self.account, elsewhere);
+        for TierUsage { replicas, .. } in groups.usage.tiers_of(&self.account) {
+            let elsewhere = self.tier_bytes_elsewhere(groups, replicas);
+            is_metered |= groups.usage.set_tier_elsewhere(&self.account, replicas, elsewhere);
+        }
+        if is_metered && groups.siblings.is_home() {
             self.accounting.announce_at.get_or_insert(groups.now + REPEAT_INTERVAL);
         }
     }
@@ -105,6 +122,26 @@ impl Link {
         self.review_quota(groups);
     }
 
+    pub(crate) fn record_tier_usage(
+        &mut self,
+        groups: &mut Groups,
+        peer: PeerId,
+        tiers: Vec<TierUsage>,
+    ) {
+        let others = &mut self.accounting.tiers_of_others;
+        others.retain(|peer, _| groups.peers.contains_key(peer));
+        others.insert(peer, tiers);
+        self.review_quota(groups);
+    }
+
+    /// The bytes of a tier on the other servers, in memory and in files.
+    pub(crate) fn tier_bytes_elsewhere(&self, groups: &Groups, replicas: u8) -> [u64; 2] {
+        let others = self.accounting.tiers_of_others.iter();
+        let tiers = others.filter(|(peer, _)| is_member(groups, peer)).flat_map(|(_, all)| all);
+        let shares = tiers.filter(|tier| tier.replicas == replicas);
+        shares.fold([0; 2], |sum, tier| [0, 1].map(|at| sum[at].saturating_add(tier.bytes[at])))
+    }
+
     /// The bytes of all replicas, in memory and in files.
     pub(crate) fn bytes_in_cluster(&self, groups: &Groups) -> [u64; 2] {
         [0, 1].map(|at| self.usages(groups).map(|it| it.bytes[at]).fold(0, u64::saturating_add))
@@ -112,12 +149,7 @@ impl Link {
 
     /// The usage of each server in the cluster.
     pub(crate) fn usages(&self, groups: &Groups) -> impl Iterator<Item = Usage> {
-        let members = groups.view.meta.as_ref().map(|meta| &meta.presence.members);
-        let others = self
-            .accounting
-            .others
-            .iter()
-            .filter(move |it| members.is_none_or(|all| all.contains(it.0)));
+        let others = self.accounting.others.iter().filter(|(peer, _)| is_member(groups, peer));
         others.map(|(_, usage)| *usage).chain([self.accounting.own])
     }
 }

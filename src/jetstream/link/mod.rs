@@ -266,7 +266,7 @@ pub(super) fn in_account(out: &Outbox, notice: Notice) -> Notice {
 pub(super) fn send_notice(groups: &mut Groups, notice: Notice) {
     use Notice::{Connected, Disconnected, FastBatch, Remind, Reported, Responding, Usage};
     let is_for_nodes = matches!(notice, Usage(_) | Disconnected | Connected | FastBatch(..))
-        || matches!(notice, Responding(_) | Reported(_) | Remind(_));
+        || matches!(notice, Responding(_) | Reported(_) | Remind(_) | Notice::TierUsage(_));
     let control = Control::Service(groups.me, in_account(&groups.out, notice));
     if groups.peers.keys().any(|peer| *peer != groups.me) {
         groups.broadcast_control(Destination::Subscribers, &control);

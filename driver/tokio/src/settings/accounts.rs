@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use jetwake::config::ConfigError;
 use jetwake::event::{ClientEvent, Event};
-use jetwake::options::{AccountOptions, AccountQuota, Quotas};
+use jetwake::options::{AccountOptions, AccountQuota, Quotas, Tier};
 use serde::Deserialize;
 
 use super::{JetStream, ServerConfig};
@@ -41,6 +41,9 @@ pub struct Account {
     pub max_bytes_required: bool,
     /// Maximum unacknowledged messages of a consumer.
     pub max_ack_pending: u32,
+    /// Limits by the number of replicas, which replace the others. No key of a file sets them.
+    #[serde(skip)]
+    pub tiers: Vec<Tier>,
 }
 
 impl Account {
@@ -51,6 +54,15 @@ impl Account {
         (options.max_streams, options.max_consumers) = (self.max_streams, self.max_consumers);
         options.max_bytes = self.max_bytes.unwrap_or(0);
         options
+    }
+
+    /// The event that gives the node the tiers of these accounts.
+    #[doc(hidden)]
+    pub fn tiers_event(accounts: &BTreeMap<String, Self>) -> ClientEvent {
+        let tiered = accounts.iter().filter(|(_, account)| !account.tiers.is_empty());
+        ClientEvent::Tiers(
+            tiered.map(|(name, account)| (name.clone(), account.tiers.clone())).collect(),
+        )
     }
 
     fn quota(&self) -> AccountQuota {

@@ -9,14 +9,15 @@ use alloc::format;
 use super::stream_check::{DEFAULT_DUPLICATE_WINDOW, ensure};
 use super::stream_request::{Grounds, StreamRequest};
 use crate::cluster::assignments::StreamKey;
+use crate::cluster::consumer_group::replicas;
 use crate::cluster::headroom::Headroom;
 use crate::cluster::inflight::Foresight;
 use crate::cluster::placement::OVER_BUDGET;
 use crate::ids::PeerId;
-use crate::options::{AccountQuota, Quotas};
+use crate::options::{Quotas, Tier};
 use crate::stream::costs::reservation;
 use crate::stream::duration::of_nanos;
-use crate::wire::{ApiError, StorageType, StreamAssignment, StreamConfig};
+use crate::wire::{ApiError, ConsumerConfig, StorageType, StreamAssignment, StreamConfig};
 
 /// Refuses a duplicate window above the limit, and lowers the default to it.
 pub(super) fn limit_window(request: &mut StreamRequest, quotas: &Quotas) -> Result<(), ApiError> {
@@ -47,13 +48,23 @@ const fn exhausted(storage: StorageType) -> ApiError {
     }
 }
 
-/// Checks a new or updated stream against its account's quota.
+/// Checks a new or updated stream against its tier, or else its account's quota.
 pub(super) fn check_account(
     key: &StreamKey,
     config: &StreamConfig,
-    quota: &AccountQuota,
+    quotas: Option<&Quotas>,
     foresight: Foresight<'_>,
 ) -> Result<(), ApiError> {
+    let Some(quotas) = quotas else { return Ok(()) };
+    let tier = quotas.tier(&key.account, config.num_replicas)?;
+    let quota = tier.map_or(quotas.account(&key.account), |tier| tier.quota_of_all_replicas());
+    let counts = |other: &&StreamConfig| tier.is_none_or(|tier| tier.holds(other.num_replicas));
+    let before = foresight.stream(key).map(|stream| &stream.config).filter(counts);
+    let all = || foresight.streams(&key.account).map(|stream| &stream.config).filter(counts);
+    let is_full = tier.is_some_and(|tier| (1..=all().count() as u64).contains(&tier.max_streams));
+    if before.is_none() && is_full {
+        return Err(ApiError::MAXIMUM_STREAMS_LIMIT);
+    }
     let limits = quota.of(config.storage);
     if quota.max_bytes_required && max_bytes(config) == 0 {
         return Err(ApiError::STREAM_MAX_BYTES_REQUIRED);
@@ -64,14 +75,45 @@ pub(super) fn check_account(
     let Some(total) = limits.total else { return Ok(()) };
     let reserved =
         |it: &StreamConfig| max_bytes(it).saturating_mul(it.num_replicas.max(1).unsigned_abs());
-    if foresight.stream(key).is_some_and(|before| reserved(config) <= reserved(&before.config)) {
+    if before.is_some_and(|before| reserved(config) <= reserved(before)) {
         return Ok(());
     }
-    let all = foresight.streams(&key.account).map(|stream| &stream.config);
-    let others = all.filter(|it| it.name != config.name && it.storage == config.storage);
+    let others = all().filter(|it| it.name != config.name && it.storage == config.storage);
     // A stream without a limit needs some room too.
     let sum = others.map(reserved).fold(reserved(config).max(1), u64::saturating_add);
     if sum > total { Err(exhausted(config.storage)) } else { Ok(()) }
+}
+
+/// The tier whose limits apply to a consumer: the one for its own replicas, or else its stream's.
+pub(super) fn tier_of_consumer(
+    quotas: &Quotas,
+    account: &str,
+    consumer: &ConsumerConfig,
+    stream: &StreamConfig,
+) -> Result<Option<Tier>, ApiError> {
+    let own = quotas.tier(account, replicas(consumer, stream));
+    own.or_else(|_| quotas.tier(account, stream.num_replicas))
+}
+
+/// Checks that a new consumer's tier has room for it in its stream. As for the other limits on consumers,
+/// those that serve mirrors and sources do not count.
+pub(super) fn check_consumers_of_tier(
+    quotas: &Quotas,
+    key: &StreamKey,
+    consumer: &ConsumerConfig,
+    foresight: Foresight<'_>,
+) -> Result<(), ApiError> {
+    let Some(stream) = foresight.stream(key) else { return Ok(()) };
+    let tier_of = |config: &ConsumerConfig| {
+        let tier = tier_of_consumer(quotas, &key.account, config, &stream.config);
+        tier.ok().flatten().filter(|_| !config.serves_origin_link())
+    };
+    let Some(tier) = tier_of(consumer) else { return Ok(()) };
+    let others = foresight.consumers(key).filter(|other| tier_of(&other.config) == Some(tier));
+    match (1..=others.count() as u64).contains(&tier.max_consumers) {
+        true => Err(ApiError::MAXIMUM_CONSUMERS_LIMIT),
+        false => Ok(()),
+    }
 }
 
 /// Checks that the servers of an updated stream can reserve its `max_bytes`.

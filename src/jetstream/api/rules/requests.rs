@@ -96,7 +96,6 @@ impl Meta {
         let client = context.client.clone();
         let subject = context.subject.to_string();
         let limits = self.quotas().filter(|_| account != crate::machine::ACCOUNT);
-        let quota = limits.map(|it| it.account(account)).unwrap_or_default();
         let to_request = |config: Box<StreamConfig>, pedantic| {
             let mut request = StreamRequest {
                 key: key(&config.name),
@@ -132,7 +131,7 @@ impl Meta {
                 let waits = waiting(request.key.clone(), None);
                 let stream = stream_request::create(request, grounds, random).map_err(reword)?;
                 self.check_in_account(account, &stream.config)?;
-                quotas::check_account(&waits.stream, &stream.config, &quota, foresight)?;
+                quotas::check_account(&waits.stream, &stream.config, limits, foresight)?;
                 Ok((Decided::Stream(StreamChange::Assign, Box::new(stream)), waits))
             }
             ApiRequest::UpdateStream { config, pedantic } => {
@@ -157,7 +156,7 @@ impl Meta {
                         .sort_to_keep(&mut stream.group.peers, context.leader.filter(stays));
                 }
                 self.check_in_account(account, &stream.config)?;
-                quotas::check_account(&waits.stream, &stream.config, &quota, foresight)?;
+                quotas::check_account(&waits.stream, &stream.config, limits, foresight)?;
                 quotas::check_servers(&waits.stream, &stream, grounds)?;
                 Ok((Decided::Stream(StreamChange::Update, Box::new(stream)), waits))
             }
@@ -212,13 +211,23 @@ impl Meta {
                     bound,
                     now: context.now,
                 };
-                if let Some(max @ 1..) = self.account(account).map(|it| it.max_consumers) {
+                let tier = match limits.zip(foresight.stream(&stream)) {
+                    Some((limits, StreamAssignment { config, .. })) => {
+                        quotas::tier_of_consumer(limits, account, &request.config, config)?
+                    }
+                    None => None,
+                };
+                let of_account = limits.map(|limits| limits.account(account));
+                let quota = tier.map(|tier| tier.quota).or(of_account).unwrap_or_default();
+                let options = self.account(account).filter(|_| tier.is_none());
+                if let Some(max @ 1..) = options.map(|options| options.max_consumers) {
                     grounds.bounds.max_consumers = i64::try_from(max).unwrap_or(i64::MAX);
                 }
                 let bounds = &mut grounds.bounds;
                 bounds.max_ack_pending = quota.ack_pending_within(bounds.max_ack_pending);
                 let of_stream = foresight.stream(&stream).map_or(0, |it| it.config.max_consumers);
-                if bounds.max_consumers.max(of_stream) <= 0 {
+                let has_tier_limit = tier.is_some_and(|tier| tier.max_consumers > 0);
+                if bounds.max_consumers.max(of_stream) <= 0 && !has_tier_limit {
                     bounds.max_consumers = limits.map_or(0, |it| it.default_max_consumers.into());
                 }
                 let is_new = foresight.consumer(&stream, &request.config.name).is_none();
@@ -229,6 +238,14 @@ impl Meta {
                     }
                 };
                 let waits = waiting(stream, Some(consumer.name.clone()));
+                if let Some(limits) = limits.filter(|_| waits.new) {
+                    quotas::check_consumers_of_tier(
+                        limits,
+                        &waits.stream,
+                        &consumer.config,
+                        foresight,
+                    )?;
+                }
                 Ok((Decided::Consumer(ConsumerChange::Assign, Box::new(consumer)), waits))
             }
             ApiRequest::PauseConsumer { stream, consumer, until } => {

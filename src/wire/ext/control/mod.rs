@@ -25,7 +25,8 @@ pub use self::pulse::{Pulse, SleepChange};
 pub use self::recovery::RecoveryMessage;
 pub use self::server::{Resources, Server};
 pub use self::service::{
-    ClientMessage, EntryId, LetterOffer, LetterReceipt, LineMark, Notice, Reminder, Usage,
+    ClientMessage, EntryId, LetterOffer, LetterReceipt, LineMark, Notice, Reminder, TierUsage,
+    Usage,
 };
 pub use self::source::{Batch, Exchange, Holder, Message, Request, Ticket};
 pub(crate) use self::vitals::{Condition, MetaProgress, Revision, Stamp};

@@ -47,6 +47,8 @@ pub enum Notice {
     Reported(EntryId),
     /// A creation that the sender has proposed has no response yet.
     Remind(Reminder),
+    /// The sender's bytes in each of the account's tiers. Only an account with tiers has this notice.
+    TierUsage(Vec<TierUsage>),
 }
 
 /// The place of a [`Notice::Loop`] among the messages to one deliver subject. It follows the notice,
@@ -125,6 +127,14 @@ pub struct Usage {
     pub requests: u64,
     /// Those that it answered with an error.
     pub errors: u64,
+}
+
+/// One node's share of the bytes in a tier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TierUsage {
+    pub(crate) replicas: u8,
+    /// Bytes of messages in memory and on disk.
+    pub(crate) bytes: [u64; 2],
 }
 
 /// A NATS message, with its bytes as they are on the wire.
