@@ -25,6 +25,8 @@ pub mod nats;
 #[cfg(feature = "driver")]
 pub mod nats_store;
 #[cfg(feature = "driver")]
+pub mod operator;
+#[cfg(feature = "driver")]
 pub mod router;
 pub mod structured;
 #[cfg(feature = "driver")]

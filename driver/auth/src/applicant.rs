@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
+use crate::user::Grant;
+
 /// A client that wants to log in.
 #[derive(Clone, Default)]
 pub struct Applicant {
@@ -20,6 +22,8 @@ pub struct Applicant {
     pub connect: ConnectOptions,
     /// Its TLS session, if any.
     pub tls: Option<TlsSession>,
+    /// In operator mode, the rights that its own JWT would give it.
+    pub sentinel: Option<Grant>,
 }
 
 /// The fields of a client's `CONNECT`. An absent one is empty.
@@ -31,6 +35,8 @@ pub struct ConnectOptions {
     pub pass: String,
     /// A token.
     pub auth_token: String,
+    /// A user's JWT.
+    pub jwt: String,
     /// A public nkey.
     pub nkey: String,
     /// The nkey's signature of the nonce, which the server has not verified.
@@ -72,13 +78,16 @@ impl Applicant {
     }
 
     pub(crate) fn client_info(&self) -> Value {
+        let labels = self.sentinel.as_ref().and_then(|sentinel| sentinel.labels.as_deref());
         let user = match self.claimed_name() {
+            "" if self.sentinel.is_some() => self.sentinel.as_ref().map_or("", |user| &user.name),
             "" if !self.connect.auth_token.is_empty() => "[REDACTED]",
             name => name,
         };
         without_empty(json!({
             "host": self.host.map(|host| host.to_canonical().to_string()), "id": self.id,
             "user": user, "name": self.connect.name, "kind": "Client",
+            "name_tag": labels.map(|labels| &labels.name), "tags": labels.map(|labels| &labels.tags),
             "type": if self.is_websocket { "websocket" } else { "nats" },
             "nonce": (!self.connect.sig.is_empty()).then_some(&self.nonce),
         }))
@@ -87,9 +96,9 @@ impl Applicant {
 
 impl ConnectOptions {
     pub(crate) fn to_json(&self) -> Value {
-        let Self { user, pass, auth_token, nkey, sig, name, lang, version, protocol } = self;
+        let Self { user, pass, auth_token, jwt, nkey, sig, name, lang, version, protocol } = self;
         without_empty(json!({
-            "user": user, "pass": pass, "auth_token": auth_token, "nkey": nkey, "sig": sig,
+            "user": user, "pass": pass, "auth_token": auth_token, "jwt": jwt, "nkey": nkey, "sig": sig,
             "name": name, "lang": lang, "version": version, "protocol": protocol,
         }))
     }

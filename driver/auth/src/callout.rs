@@ -8,10 +8,12 @@ use jetwake_router::NATS_VERSION;
 use ring::digest::{SHA512_256, digest};
 use serde_json::json;
 
+use crate::account::Account;
 use crate::applicant::{Applicant, TlsSession, without_empty};
 use crate::key::{KeyKind, PublicKey, SigningKey};
+use crate::pass::Credential;
 use crate::refusal::{Refusal, require};
-use crate::settings::CalloutSettings;
+use crate::settings::{ANY_ACCOUNT, CalloutSettings};
 use crate::times::Zone;
 use crate::token::{MAX_TOKEN, Token, VERSION, unix_seconds};
 use crate::user::{Grant, UserClaims};
@@ -19,6 +21,8 @@ use crate::xkey::{OVERHEAD, SharedKey};
 
 /// The start of every JWT: `{"` in base64.
 const JWT_PREFIX: &[u8] = b"eyJ";
+const OTHER_ISSUER: &str = "iss: expected the configured issuer";
+const OTHER_USER: &str = "sub: expected the user_nkey of the request";
 
 /// The server, as a request describes it.
 #[derive(Clone, Debug, Default)]
@@ -128,7 +132,8 @@ impl Callout {
         response: &[u8],
     ) -> Result<Grant, Refusal> {
         let user_key = user_key.to_string();
-        let jwt = self.read_response(now, &user_key, response);
+        let is_issuer = |token: &Token| require(token.issuer == self.settings.issuer, OTHER_ISSUER);
+        let jwt = self.read_response(now, &user_key, response, is_issuer);
         let jwt = jwt.map_err(|cause| cause.within("the response"))?;
         let grant = self.admit(now, applicant, &user_key, &jwt);
         let mut grant = grant.map_err(|cause| cause.within("the user JWT"))?;
@@ -136,8 +141,52 @@ impl Callout {
         Ok(grant)
     }
 
+    /// Like [`judge`](Self::judge), for the callout of an account in operator mode. A
+    /// [`Registry`](crate::Registry) must then admit the credential.
+    ///
+    /// # Errors
+    /// The service has refused the client, or its response is invalid.
+    pub fn judge_for(
+        &self,
+        now: Time,
+        account: &Account,
+        user_key: PublicKey,
+        response: &[u8],
+    ) -> Result<Credential, Refusal> {
+        let user_key = user_key.to_string();
+        let is_accounts = |token: &Token| {
+            let named = token.issuer_account()?.unwrap_or(account.key);
+            require(named == account.key, "issuer_account: expected the account of the callout")?;
+            account.scope_of(token.issuer, false).map(drop)
+        };
+        let jwt = self.read_response(now, &user_key, response, is_accounts);
+        let jwt = jwt.map_err(|cause| cause.within("the response"))?;
+        let read = || {
+            let user = UserClaims::decode(&jwt)?;
+            require(user.subject()? == user_key, OTHER_USER)?;
+            let credential = Credential::from_callout(user)?;
+            let target = credential.account().to_string();
+            let mut allowed = self.settings.allowed_accounts.iter();
+            if target != self.settings.account
+                && !allowed.any(|name| *name == target || name == ANY_ACCOUNT)
+            {
+                return Err(Refusal::new(format!(
+                    "account {target} is not among allowed_accounts"
+                )));
+            }
+            Ok(credential)
+        };
+        read().map_err(|cause| cause.within("the user JWT"))
+    }
+
     /// Returns the user JWT in a response.
-    fn read_response(&self, now: Time, user_key: &str, response: &[u8]) -> Result<String, Refusal> {
+    fn read_response(
+        &self,
+        now: Time,
+        user_key: &str,
+        response: &[u8],
+        check_issuer: impl FnOnce(&Token) -> Result<(), Refusal>,
+    ) -> Result<String, Refusal> {
         require(!response.is_empty(), "it is empty")?;
         require(response.len() <= MAX_TOKEN + OVERHEAD, "it is larger than 1 MiB")?;
         // A service may respond to an encrypted request in the clear.
@@ -150,10 +199,11 @@ impl Callout {
         let token = Token::decode(token, "authorization_response", KeyKind::Account)?;
         let (claims, nats) = (token.claims(), token.claims().object("nats")?);
         // Only the holder of the xkey can encrypt, so then any account key may sign.
-        let is_authentic = opened.is_some() || token.issuer == self.settings.issuer;
-        require(is_authentic, "iss: expected the configured issuer")?;
+        if opened.is_none() {
+            check_issuer(&token)?;
+        }
         token.check_validity(now)?;
-        require(claims.text("sub")? == user_key, "sub: expected the user_nkey of the request")?;
+        require(claims.text("sub")? == user_key, OTHER_USER)?;
         let is_for_this_server = claims.text("aud")? == self.server_id().to_string();
         require(is_for_this_server, "aud: expected the ID of this server")?;
         let account = nats.text("issuer_account")?;
@@ -174,9 +224,9 @@ impl Callout {
         jwt: &str,
     ) -> Result<Grant, Refusal> {
         let user = UserClaims::decode(jwt)?;
-        require(user.issuer() == self.settings.issuer, "iss: expected the configured issuer")?;
-        require(user.issuer_account()?.is_empty(), "issuer_account: only for operator mode")?;
-        require(user.subject()? == user_key, "sub: expected the user_nkey of the request")?;
-        user.admit(now, &self.local_zone, applicant, user.audience()?)
+        require(user.0.issuer == self.settings.issuer, OTHER_ISSUER)?;
+        require(user.0.issuer_account() == Ok(None), "issuer_account: only for operator mode")?;
+        require(user.subject()? == user_key, OTHER_USER)?;
+        user.admit(now, &self.local_zone, applicant)
     }
 }

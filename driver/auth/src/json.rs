@@ -12,7 +12,10 @@ use crate::refusal::Refusal;
 
 type Result<T> = std::result::Result<T, Refusal>;
 
-/// A JSON value whose keys are in lower case.
+const REPEATED: &str = "a key is repeated";
+
+/// A JSON object.
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Document(Value);
 
 impl Document {
@@ -28,13 +31,26 @@ impl Document {
     }
 }
 
-/// An object of a [`Document`]. An absent field has Go's zero value.
+/// A value of a [`Document`], usually an object. An absent field has Go's zero value.
 #[derive(Clone, Copy)]
 pub(crate) struct Fields<'a>(&'a Value);
 
 impl<'a> Fields<'a> {
+    pub(crate) const NONE: Self = Self(&Value::Null);
+
+    fn matching(self, key: &str) -> impl Iterator<Item = &'a Value> {
+        let entries = self.0.as_object().into_iter().flatten();
+        entries
+            .filter(move |(name, _)| name.chars().map(fold).eq(key.chars()))
+            .map(|(_, value)| value)
+    }
+
     pub(crate) fn has(self, key: &str) -> bool {
-        !self.0[key].is_null()
+        self.matching(key).any(|value| !value.is_null())
+    }
+
+    pub(crate) fn to_document(self) -> Document {
+        Document(self.0.clone())
     }
 
     fn get<T>(
@@ -43,8 +59,55 @@ impl<'a> Fields<'a> {
         expected: &str,
         convert: impl FnOnce(&'a Value) -> Option<T>,
     ) -> Result<Option<T>> {
+        let mut values = self.matching(key);
+        let value = values.next().filter(|value| !value.is_null());
+        if values.next().is_some() {
+            return Err(Refusal::new(format!("{key}: {REPEATED}")));
+        }
         let wrong_type = || Refusal::new(format!("{key}: expected {expected}"));
-        self.has(key).then(|| convert(&self.0[key]).ok_or_else(wrong_type)).transpose()
+        value.map(|value| convert(value).ok_or_else(wrong_type)).transpose()
+    }
+
+    /// The items of a list, of any type.
+    pub(crate) fn items(self, key: &str) -> Result<Vec<Self>> {
+        let items = |list: &'a Value| Some(list.as_array()?.iter().map(Self).collect());
+        self.get(key, "a list", items).map(Option::unwrap_or_default)
+    }
+
+    /// The entries of an object that Go reads as a map, whose keys keep their case. `None` from `convert`
+    /// is a value that is not `expected`.
+    pub(crate) fn map<T>(
+        self,
+        key: &str,
+        expected: &str,
+        convert: impl Fn(Self) -> Option<T>,
+    ) -> Result<Vec<(&'a str, T)>> {
+        let entry = |(name, value): (&'a String, _)| Some((&**name, convert(Self(value))?));
+        let entries = |map: &'a Value| map.as_object()?.iter().map(entry).collect();
+        self.get(key, &format!("a map to {expected}"), entries).map(Option::unwrap_or_default)
+    }
+
+    pub(crate) fn as_text(self) -> Option<&'a str> {
+        self.0.as_str()
+    }
+
+    pub(crate) fn as_integer(self) -> Option<i64> {
+        if self.0.is_null() { Some(0) } else { self.0.as_i64() }
+    }
+
+    pub(crate) fn as_object(self) -> Option<Self> {
+        (self.0.is_object() || self.0.is_null()).then_some(self)
+    }
+
+    pub(crate) fn as_objects(self) -> Option<Vec<Self>> {
+        if self.0.is_null() {
+            return Some(Vec::new());
+        }
+        self.0.as_array()?.iter().map(Self::of).collect()
+    }
+
+    pub(crate) fn is_object(self) -> bool {
+        self.0.is_object()
     }
 
     pub(crate) fn text(self, key: &str) -> Result<&'a str> {
@@ -66,12 +129,12 @@ impl<'a> Fields<'a> {
     }
 
     pub(crate) fn object(self, key: &str) -> Result<Self> {
-        Ok(self.get(key, "an object", Self::of)?.unwrap_or(Self(&Value::Null)))
+        Ok(self.get(key, "an object", Self::of)?.unwrap_or(Self::NONE))
     }
 
     pub(crate) fn objects(self, key: &str) -> Result<Vec<Self>> {
-        let objects = |list: &'a Value| list.as_array()?.iter().map(Self::of).collect();
-        self.get(key, "a list of objects", objects).map(Option::unwrap_or_default)
+        self.get(key, "a list of objects", |list| Self(list).as_objects())
+            .map(Option::unwrap_or_default)
     }
 
     fn of(value: &'a Value) -> Option<Self> {
@@ -80,19 +143,23 @@ impl<'a> Fields<'a> {
 }
 
 /// Go also equates the long s and the Kelvin sign with letters of ASCII.
-fn fold(key: &str) -> String {
-    key.to_ascii_lowercase().replace('\u{17f}', "s").replace('\u{212a}', "k")
+const fn fold(letter: char) -> char {
+    match letter {
+        '\u{17f}' => 's',
+        '\u{212a}' => 'k',
+        other => other.to_ascii_lowercase(),
+    }
 }
 
 impl<'de> Deserialize<'de> for Document {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
-        deserializer.deserialize_any(Folding).map(Self)
+        deserializer.deserialize_any(Unrepeated).map(Self)
     }
 }
 
-struct Folding;
+struct Unrepeated;
 
-impl<'de> Visitor<'de> for Folding {
+impl<'de> Visitor<'de> for Unrepeated {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -134,8 +201,8 @@ impl<'de> Visitor<'de> for Folding {
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> std::result::Result<Value, A::Error> {
         let mut object = Map::new();
         while let Some((key, Document(value))) = entries.next_entry::<String, _>()? {
-            if object.insert(fold(&key), value).is_some() {
-                return Err(A::Error::custom("a key is repeated"));
+            if object.insert(key, value).is_some() {
+                return Err(A::Error::custom(REPEATED));
             }
         }
         Ok(object.into())

@@ -2,21 +2,26 @@
 
 use std::fmt;
 
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use crc::{CRC_16_XMODEM, Crc};
 use data_encoding::BASE32_NOPAD;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
+
+use crate::refusal::Refusal;
 
 const CHECKSUM: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
 const TEXT_LENGTH: usize = 56;
 
 /// The use of a key, which the first letter of its text shows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum KeyKind {
     /// `A`: signs users and the responses of a callout.
     Account,
     /// `N`: identifies a server.
     Server,
+    /// `O`: signs accounts.
+    Operator,
     /// `U`: identifies a user.
     User,
     /// `X`: encrypts, and is called an xkey.
@@ -28,6 +33,7 @@ impl KeyKind {
         let letter = match self {
             Self::Account => b'A',
             Self::Server => b'N',
+            Self::Operator => b'O',
             Self::User => b'U',
             Self::Curve => b'X',
         };
@@ -36,7 +42,7 @@ impl KeyKind {
 }
 
 /// A public key. `Display` gives its text.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PublicKey {
     pub(crate) kind: KeyKind,
     pub(crate) bytes: [u8; 32],
@@ -51,6 +57,14 @@ impl PublicKey {
         let decoded = BASE32_NOPAD.decode(text.as_bytes()).ok()?;
         let key = Self { kind, bytes: decoded.get(1..33)?.try_into().ok()? };
         (key.to_string() == text).then_some(key)
+    }
+
+    /// Like [`parse`](Self::parse), for a key in this field of claims.
+    pub(crate) fn of_field(field: &str, kind: KeyKind, text: &str) -> Result<Self, Refusal> {
+        let cause = || format!("{field}: expected a public key of the kind {kind:?}, found");
+        // The text may be a seed by mistake, so only its beginning is shown.
+        let start = || text.chars().take(8).collect::<String>();
+        Self::parse(kind, text).ok_or_else(|| Refusal::quoting(&cause(), &start()))
     }
 
     pub(crate) fn has_signed(&self, message: &[u8], signature: &[u8]) -> bool {
@@ -79,6 +93,11 @@ impl SigningKey {
         let pair = Ed25519KeyPair::from_seed_unchecked(seed).expect("any 32 bytes are a seed");
         let bytes = pair.public_key().as_ref().try_into().expect("Ed25519 keys have 32 bytes");
         Self { pair, public: PublicKey { kind, bytes } }
+    }
+
+    /// Signs a server's nonce, as a client does. Returns the signature in base64.
+    pub fn sign(&self, nonce: &str) -> String {
+        BASE64_URL_SAFE_NO_PAD.encode(self.pair.sign(nonce.as_bytes()))
     }
 
     /// The key that verifies its tokens.

@@ -1,4 +1,4 @@
-//! The permissions in a user's claims. Upstream: `buildPermissionsFromJwt` and `setPermissions`.
+//! The permissions in claims. Upstream: `buildPermissionsFromJwt` and `setPermissions`.
 
 use std::time::Duration;
 
@@ -11,52 +11,99 @@ use crate::refusal::Refusal;
 const RESPONSE_TIME: Duration = Duration::from_mins(2);
 const FOREVER: Duration = Duration::from_nanos(i64::MAX as u64);
 
-/// Reads `pub`, `sub` and `resp`.
-pub(crate) fn read(user: Fields<'_>) -> Result<Permissions, Refusal> {
-    let mut permissions = Permissions::default();
-    permissions.publish = publish_rules(user.object("pub")?)?;
-    permissions.subscribe = subscribe_rules(user.object("sub")?)?;
-    if user.has("resp") {
-        permissions.responses = Some(responses(user.object("resp")?)?);
-        permissions.publish.allow.get_or_insert_default();
+/// The rules of `pub` or `sub`, as they are written.
+pub(crate) struct Lists {
+    pub(crate) allow: Vec<String>,
+    pub(crate) deny: Vec<String>,
+    /// Whether `allow` is there, even if it is empty.
+    has_allow: bool,
+}
+
+/// The fields `pub`, `sub` and `resp`.
+pub(crate) struct Stated {
+    pub(crate) publish: Lists,
+    pub(crate) subscribe: Lists,
+    responses: Option<(u64, Duration)>,
+}
+
+impl Stated {
+    pub(crate) fn read(fields: Fields<'_>) -> Result<Self, Refusal> {
+        Ok(Self {
+            publish: Lists::read(fields.object("pub")?)?,
+            subscribe: Lists::read(fields.object("sub")?)?,
+            responses: fields.has("resp").then(|| responses(fields.object("resp")?)).transpose()?,
+        })
     }
-    Ok(permissions)
-}
 
-fn publish_rules(fields: Fields<'_>) -> Result<Rules, Refusal> {
-    let (allow, deny) = (list(fields, "allow", 1)?, list(fields, "deny", 1)?);
-    let mut rules = Rules::default();
-    // An empty list allows nothing, but only beside a denial.
-    if !allow.is_empty() || fields.has("allow") && !deny.is_empty() {
-        let valid = allow.into_iter().filter(|subject| is_valid_filter(subject.as_bytes()));
-        rules.allow = Some(valid.map(String::from).collect());
+    /// Refuses a malformed rule. Only one for subscribing may have a queue group as its second word.
+    pub(crate) fn checked(self) -> Result<Self, Refusal> {
+        self.publish.check(1)?;
+        self.subscribe.check(2)?;
+        Ok(self)
     }
-    rules.deny = effective(&deny);
-    Ok(rules)
+
+    /// Returns `None` if there is no rule, so that the account's default applies.
+    pub(crate) fn build(self) -> Option<Permissions> {
+        let Self { publish, subscribe, responses } = self;
+        if publish.is_empty() && subscribe.is_empty() && responses.is_none() {
+            return None;
+        }
+        let mut permissions = Permissions::default();
+        permissions.publish = publish.for_publishing();
+        permissions.subscribe = subscribe.for_subscribing();
+        permissions.responses = responses;
+        if responses.is_some() {
+            permissions.publish.allow.get_or_insert_default();
+        }
+        Some(permissions)
+    }
 }
 
-fn subscribe_rules(fields: Fields<'_>) -> Result<Rules, Refusal> {
-    let (allow, mut rules) = (list(fields, "allow", 2)?, Rules::default());
-    rules.allow = (!allow.is_empty()).then(|| effective(&allow));
-    rules.deny = effective(&list(fields, "deny", 2)?);
-    Ok(rules)
-}
+impl Lists {
+    fn read(fields: Fields<'_>) -> Result<Self, Refusal> {
+        let list = |key| Ok(fields.texts(key)?.into_iter().map(String::from).collect());
+        Ok(Self { allow: list("allow")?, deny: list("deny")?, has_allow: fields.has("allow") })
+    }
 
-/// Reads rules, each of which has a subject and, if it may have two words, a queue group.
-fn list<'a>(fields: Fields<'a>, key: &str, max_words: usize) -> Result<Vec<&'a str>, Refusal> {
-    let is_malformed = |rule: &&&str| {
-        rule.split(' ').count() > max_words || rule.split([' ', '.']).any(str::is_empty)
-    };
-    let rules = fields.texts(key)?;
-    match rules.iter().find(is_malformed) {
-        Some(rule) => Err(Refusal::quoting(&format!("{key}: expected a subject, found"), rule)),
-        None => Ok(rules),
+    const fn is_empty(&self) -> bool {
+        self.allow.is_empty() && self.deny.is_empty()
+    }
+
+    fn check(&self, max_words: usize) -> Result<(), Refusal> {
+        let is_malformed = |rule: &&String| {
+            rule.split(' ').count() > max_words || rule.split([' ', '.']).any(str::is_empty)
+        };
+        for (key, rules) in [("allow", &self.allow), ("deny", &self.deny)] {
+            if let Some(rule) = rules.iter().find(is_malformed) {
+                return Err(Refusal::quoting(&format!("{key}: expected a subject, found"), rule));
+            }
+        }
+        Ok(())
+    }
+
+    fn for_publishing(self) -> Rules {
+        let mut rules = Rules::default();
+        // An empty list allows nothing, but only beside a denial.
+        if self.has_allow && !self.is_empty() {
+            let valid =
+                self.allow.into_iter().filter(|subject| is_valid_filter(subject.as_bytes()));
+            rules.allow = Some(valid.collect());
+        }
+        rules.deny = effective(&self.deny);
+        rules
+    }
+
+    fn for_subscribing(self) -> Rules {
+        let mut rules = Rules::default();
+        rules.allow = (!self.allow.is_empty()).then(|| effective(&self.allow));
+        rules.deny = effective(&self.deny);
+        rules
     }
 }
 
 /// Leaves out the rules that nats-server accepts and then ignores, such as `a.>.b`.
-fn effective(rules: &[&str]) -> Vec<String> {
-    let normalize = |rule: &&str| {
+fn effective(rules: &[String]) -> Vec<String> {
+    let normalize = |rule: &String| {
         let words: Vec<_> = rule.split_whitespace().collect();
         let is_valid = matches!(words.len(), 1 | 2)
             && words.iter().all(|word| is_valid_filter(word.as_bytes()));

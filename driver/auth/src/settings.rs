@@ -11,8 +11,10 @@ pub const CALLOUT_SUBJECT: &str = "$SYS.REQ.USER.AUTH";
 pub const CALLOUT_INBOX: &str = "$SYS._INBOX";
 /// The name of the global account.
 pub const GLOBAL_ACCOUNT: &str = "$G";
+/// The entry of `allowed_accounts` in an account's JWT that stands for all.
+pub(crate) const ANY_ACCOUNT: &str = "*";
 
-/// The block `auth_callout` of a configuration.
+/// The block `auth_callout` of a configuration, or `authorization` in an account's JWT.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CalloutSettings {
     /// The account key that signs the service's tokens.
@@ -23,7 +25,8 @@ pub struct CalloutSettings {
     pub auth_users: Vec<String>,
     /// The service's curve key, if requests are encrypted.
     pub xkey: Option<PublicKey>,
-    /// The accounts whose configured users are delegated too. Empty means all.
+    /// The accounts whose configured users are delegated too; empty means all. In an account's JWT, the
+    /// other accounts in which the service may place users.
     pub allowed_accounts: Vec<String>,
 }
 

@@ -38,10 +38,36 @@ pub(crate) struct Token {
     document: Document,
     pub(crate) issuer: PublicKey,
     pub(crate) version: i64,
+    pub(crate) issued_at: i64,
+    pub(crate) validity: Validity,
+}
+
+/// The `nbf` and `exp` of claims, in seconds. Zero is no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Validity {
+    not_before: i64,
+    expires: i64,
+}
+
+impl Validity {
+    /// The rule for accounts and activations, which end at the start of their last second.
+    pub(crate) fn includes(self, now: Time) -> bool {
+        let now = unix_seconds(now);
+        self.not_before <= now && (self.expires == 0 || now < self.expires)
+    }
+
+    /// The next time at which [`includes`](Self::includes) may change.
+    pub(crate) fn next_change(self, now: Time) -> Option<Time> {
+        let later =
+            [self.not_before, self.expires].into_iter().filter(|at| *at > unix_seconds(now));
+        let nanos = u64::try_from(later.min()?).ok()?.checked_mul(1_000_000_000)?;
+        Some(Time::ZERO + Duration::from_nanos(nanos))
+    }
 }
 
 impl Token {
-    /// Reads claims of the type `expected`, which a key of the kind `signer` must have issued.
+    /// Reads claims of the type `expected`, or of any if that is empty. A key of the kind `signer` must
+    /// have issued them.
     pub(crate) fn decode(token: &[u8], expected: &str, signer: KeyKind) -> Result<Self, Refusal> {
         require(token.len() <= MAX_TOKEN, "it is larger than 1 MiB")?;
         let parts: Vec<_> = token.splitn(4, |byte| *byte == b'.').collect();
@@ -57,7 +83,7 @@ impl Token {
             "" => current,
             found => (found, 1),
         };
-        if found != expected {
+        if found != expected && !expected.is_empty() {
             return Err(Refusal::quoting(&format!("expected the type {expected}, found"), found));
         }
         require(version <= VERSION, "its version is newer than 2")?;
@@ -65,23 +91,53 @@ impl Token {
         let issuer = PublicKey::parse(signer, claims.text("iss")?)
             .ok_or_else(|| Refusal::new("iss: expected the public key of the right kind"))?;
         require(issuer.has_signed(signed, &decode_part(signature)?), "its signature is invalid")?;
-        // These have no effect, but nats-server refuses a wrong type.
-        claims.text("jti")?;
-        claims.text("name")?;
-        claims.integer("iat")?;
+        // Where these have no effect, nats-server still refuses a wrong type.
+        for key in ["jti", "name", "sub", "aud"] {
+            claims.text(key)?;
+        }
         nats.texts("tags")?;
-        Ok(Self { document, issuer, version })
+        let issued_at = claims.integer("iat")?;
+        let validity =
+            Validity { not_before: claims.integer("nbf")?, expires: claims.integer("exp")? };
+        Ok(Self { document, issuer, version, issued_at, validity })
+    }
+
+    /// Like [`decode`](Self::decode), for the claims that have a version.
+    pub(crate) fn decode_versioned(
+        token: &str,
+        expected: &str,
+        signer: KeyKind,
+    ) -> Result<Self, Refusal> {
+        let token = Self::decode(token.as_bytes(), expected, signer)?;
+        require(token.version >= 1, "it has no version")?;
+        Ok(token)
     }
 
     pub(crate) const fn claims(&self) -> Fields<'_> {
         self.document.fields()
     }
 
+    /// The object with `tags` and `issuer_account`, which version 2 has moved into `nats`.
+    fn moved_fields(&self) -> Result<Fields<'_>, Refusal> {
+        if self.version == 1 { Ok(self.claims()) } else { self.claims().object("nats") }
+    }
+
+    pub(crate) fn tags(&self) -> Result<Vec<String>, Refusal> {
+        Ok(self.moved_fields()?.texts("tags")?.into_iter().map(String::from).collect())
+    }
+
+    /// The account of which the issuer claims to be a signing key, if any.
+    pub(crate) fn issuer_account(&self) -> Result<Option<PublicKey>, Refusal> {
+        let text =
+            Some(self.moved_fields()?.text("issuer_account")?).filter(|text| !text.is_empty());
+        text.map(|text| PublicKey::of_field("issuer_account", KeyKind::Account, text)).transpose()
+    }
+
     /// Checks `nbf` and `exp`. Returns the time until the claims expire, if they do.
     pub(crate) fn check_validity(&self, now: Time) -> Result<Option<Duration>, Refusal> {
-        let (expires, now) = (self.claims().integer("exp")?, unix_seconds(now));
+        let (Validity { not_before, expires }, now) = (self.validity, unix_seconds(now));
         require(expires <= 0 || now <= expires, "it has expired")?;
-        require(self.claims().integer("nbf")? <= now, "it is not yet valid")?;
+        require(not_before <= now, "it is not yet valid")?;
         let seconds = expires.saturating_sub(now).try_into().unwrap_or(0);
         Ok((expires != 0).then_some(Duration::from_secs(seconds)))
     }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use jetwake::Time;
-use jetwake_router::Permissions;
+use jetwake_router::{Labels, Permissions};
 
 use crate::applicant::Applicant;
 use crate::json::Fields;
-use crate::key::{KeyKind, PublicKey};
+use crate::key::KeyKind;
 use crate::networks::check_source;
-use crate::permissions;
+use crate::permissions::Stated;
 use crate::refusal::{Refusal, require};
 use crate::times::{Zone, check_times};
 use crate::token::Token;
@@ -20,7 +20,7 @@ const NO_LIMIT: i64 = -1;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Grant {
-    /// The user's name, or empty if the claims have none.
+    /// The user's name or public key, or empty if the claims have none.
     pub name: String,
     /// The name of the user's account. The driver must check that it exists.
     pub account: String,
@@ -32,20 +32,96 @@ pub struct Grant {
     pub max_payload: usize,
     /// The time after which the connection must end, if any. It may be zero.
     pub lifetime: Option<Duration>,
+    /// The description of a user in operator mode.
+    pub labels: Option<Box<Labels>>,
+}
+
+/// A limit in claims, in which only -1 is none.
+pub(crate) fn limit(number: i64) -> usize {
+    if number == NO_LIMIT { usize::MAX } else { number.max(0).try_into().unwrap_or(usize::MAX) }
+}
+
+/// The permissions, limits and conditions of a user, or of all users of a scoped signing key.
+#[derive(Clone, Copy)]
+pub(crate) struct Terms<'a> {
+    pub(crate) fields: Fields<'a>,
+    origin: Origin,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    /// A user of version 1, which has no connection types and no proxies.
+    OldUser,
+    User,
+    Scope,
+}
+
+impl<'a> Terms<'a> {
+    pub(crate) const fn of_scope(fields: Fields<'a>) -> Self {
+        Self { fields, origin: Origin::Scope }
+    }
+
+    /// Checks the conditions on a client. Returns the time until its `times` end, if it has any.
+    pub(crate) fn check(
+        self,
+        now: Time,
+        local: &Zone,
+        applicant: &Applicant,
+    ) -> Result<Option<Duration>, Refusal> {
+        let until_closing = check_times(self.fields, now, local)?;
+        check_source(self.fields, applicant.host)?;
+        // These may have no effect, but nats-server refuses a wrong type.
+        self.is_bearer()?;
+        self.fields.integer("data")?;
+        if self.origin == Origin::OldUser {
+            self.fields.integer("max")?;
+        } else {
+            require(
+                !self.fields.boolean("proxy_required")?,
+                "proxy_required: no proxy is trusted",
+            )?;
+            check_connection_type(self.fields, applicant)?;
+        }
+        Ok(until_closing)
+    }
+
+    /// Whether the JWT alone admits a client, without a signature of the nonce.
+    pub(crate) fn is_bearer(self) -> Result<bool, Refusal> {
+        self.fields.boolean("bearer_token")
+    }
+
+    /// An absent limit is zero only in a user of version 2.
+    pub(crate) fn limit(self, key: &str) -> Result<usize, Refusal> {
+        let is_unset = self.origin != Origin::User && !self.fields.has(key);
+        Ok(limit(if is_unset { NO_LIMIT } else { self.fields.integer(key)? }))
+    }
+
+    /// Whether nothing is set, as a scoped signing key requires of its users.
+    pub(crate) fn are_empty(self) -> Result<bool, Refusal> {
+        let fields = self.fields;
+        let (publish, subscribe) = (fields.object("pub")?, fields.object("sub")?);
+        let has_rules =
+            [publish, subscribe].iter().any(|rules| rules.has("allow") || rules.has("deny"));
+        let has_lists =
+            ["resp", "src", "times", "allowed_connection_types"].iter().any(|key| fields.has(key));
+        let numbers =
+            [fields.integer("subs")?, fields.integer("data")?, fields.integer("payload")?];
+        let has_flags = self.is_bearer()? || fields.boolean("proxy_required")?;
+        Ok(self.origin == Origin::User
+            && !(has_rules || has_lists || has_flags)
+            && numbers == [0; 3]
+            && fields.text("times_location")?.is_empty())
+    }
 }
 
 /// The claims about a user, with a valid signature.
-pub(crate) struct UserClaims(Token);
+pub(crate) struct UserClaims(pub(crate) Token);
 
 impl UserClaims {
     pub(crate) fn decode(token: &str) -> Result<Self, Refusal> {
-        let token = Token::decode(token.as_bytes(), "user", KeyKind::Account)?;
-        require(token.version >= 1, "it has no version")?;
+        let token = Token::decode_versioned(token, "user", KeyKind::Account)?;
+        token.tags()?;
         Ok(Self(token))
-    }
-
-    pub(crate) const fn issuer(&self) -> PublicKey {
-        self.0.issuer
     }
 
     /// The user's public key.
@@ -53,54 +129,43 @@ impl UserClaims {
         self.0.claims().text("sub")
     }
 
-    pub(crate) fn audience(&self) -> Result<&str, Refusal> {
-        self.0.claims().text("aud")
+    pub(crate) fn name(&self) -> Result<&str, Refusal> {
+        self.0.claims().text("name")
     }
 
-    /// The account of which the issuer is a signing key, or empty.
-    pub(crate) fn issuer_account(&self) -> Result<&str, Refusal> {
-        let claims = self.0.claims();
-        if self.0.version == 1 { claims } else { claims.object("nats")? }.text("issuer_account")
+    pub(crate) fn terms(&self) -> Result<Terms<'_>, Refusal> {
+        let origin = if self.0.version == 1 { Origin::OldUser } else { Origin::User };
+        Ok(Terms { fields: self.0.claims().object("nats")?, origin })
     }
 
-    /// Checks the conditions of the claims. The caller must trust their issuer for this account.
+    /// Checks the claims' own time, and these terms. Returns the time until the connection must end.
+    pub(crate) fn lifetime(
+        &self,
+        terms: Terms<'_>,
+        now: Time,
+        local: &Zone,
+        applicant: &Applicant,
+    ) -> Result<Option<Duration>, Refusal> {
+        let until_expiry = self.0.check_validity(now)?;
+        Ok(until_expiry.into_iter().chain(terms.check(now, local, applicant)?).min())
+    }
+
+    /// Admits a client to the account in `aud`. The caller must trust the issuer for all accounts.
     pub(crate) fn admit(
         &self,
         now: Time,
         local: &Zone,
         applicant: &Applicant,
-        account: &str,
     ) -> Result<Grant, Refusal> {
-        let (claims, user) = (self.0.claims(), self.0.claims().object("nats")?);
-        let until_expiry = self.0.check_validity(now)?;
-        let until_closing = check_times(user, now, local)?;
-        check_source(user, applicant.host)?;
-        // These have no effect, but nats-server refuses a wrong type.
-        user.boolean("bearer_token")?;
-        user.integer("data")?;
-        if self.0.version == 1 {
-            user.integer("max")?;
-            claims.texts("tags")?;
-        } else {
-            require(!user.boolean("proxy_required")?, "proxy_required: no proxy is trusted")?;
-            check_connection_type(user, applicant)?;
-        }
+        let terms = self.terms()?;
         Ok(Grant {
-            name: claims.text("name")?.into(),
-            account: account.into(),
-            permissions: permissions::read(user)?,
-            max_subscriptions: self.limit(user, "subs")?,
-            max_payload: self.limit(user, "payload")?,
-            lifetime: until_expiry.into_iter().chain(until_closing).min(),
-        })
-    }
-
-    /// An absent limit is zero, except in version 1.
-    fn limit(&self, user: Fields<'_>, key: &str) -> Result<usize, Refusal> {
-        let is_unset = self.0.version == 1 && !user.has(key);
-        Ok(match if is_unset { NO_LIMIT } else { user.integer(key)? } {
-            NO_LIMIT => usize::MAX,
-            limit => limit.max(0).try_into().unwrap_or(usize::MAX),
+            lifetime: self.lifetime(terms, now, local, applicant)?,
+            name: self.name()?.into(),
+            account: self.0.claims().text("aud")?.into(),
+            permissions: Stated::read(terms.fields)?.checked()?.build().unwrap_or_default(),
+            max_subscriptions: terms.limit("subs")?,
+            max_payload: terms.limit("payload")?,
+            labels: None,
         })
     }
 }

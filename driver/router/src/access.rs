@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use jetwake::Time;
+
 /// The identity and rights of a client that has logged in.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -14,8 +16,31 @@ pub struct User {
     pub role: Role,
     /// The subjects that the user may use.
     pub permissions: Permissions,
-    /// Whether its publishes keep their subjects despite the account's mappings, as the server's own must.
-    pub ignores_mappings: bool,
+    /// Maximum bytes of a message's header and payload, if that is below the server's limit.
+    pub max_payload: Option<usize>,
+    /// Maximum subscriptions of a connection, if that is below the server's limit. Zero admits no client.
+    pub max_subscriptions: Option<usize>,
+    /// The time at which the router ends the user's connections.
+    pub expires: Option<Time>,
+    /// What the user's JWT adds to its description, if it has one.
+    pub labels: Option<Box<Labels>>,
+    /// Whether it is the server itself. Its clients count for no limit, cause no event, and appear on no
+    /// page. Their publishes keep their subjects despite the account's mappings.
+    pub is_internal: bool,
+}
+
+/// The texts by which monitoring describes a user that has a JWT.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Labels {
+    /// The user's name in its JWT.
+    pub name: String,
+    /// The account's name in its JWT.
+    pub account_name: String,
+    /// The public key of the account that has issued the user.
+    pub issuer_key: String,
+    /// The user's tags.
+    pub tags: Vec<String>,
 }
 
 /// Whether a user may operate the cluster.

@@ -100,10 +100,13 @@ impl Accounts {
     }
 
     fn add(&mut self, name: &str) -> u32 {
-        *self.spaces.entry(name.into()).or_insert_with(|| {
-            self.all.push(Account { name: name.into(), ..Account::default() });
-            self.all.len() as u32 - 1
-        })
+        if let Some(number) = self.spaces.get(name) {
+            return *number;
+        }
+        let number = self.all.len() as u32;
+        self.all.push(Account { name: name.into(), ..Account::default() });
+        self.spaces.insert(name.into(), number);
+        number
     }
 
     /// The space of an account that imports or exports. It need not have users.
@@ -116,6 +119,15 @@ impl Accounts {
         let name = str::from_utf8(name).ok()?;
         let (known, fits) = (self.spaces.get(name).copied(), self.all.len() < MAX_FOREIGN);
         known.or_else(|| (fits && name.len() <= 1024).then(|| self.add(name))).map(Space::Account)
+    }
+
+    /// The space of an account that is configured, or has been, by its public name.
+    pub(crate) fn known(&self, name: &str) -> Option<Space> {
+        if self.system_name.as_deref() == Some(name) {
+            return Some(Space::System);
+        }
+        let global = (name == self.all[0].name).then_some(Space::GLOBAL);
+        global.or_else(|| self.spaces.get(name).copied().map(Space::Account))
     }
 
     pub(crate) fn configured(&self, name: &str) -> Option<Space> {

@@ -20,11 +20,13 @@ use crate::policy::{Policy, Responses};
 use crate::protocol::{AUTHORIZATION, Connect, MALFORMED, Operation, Parsed, Violation, parse};
 use crate::router::Orphan;
 use crate::table::{Key, Subscription};
-use crate::{Identity, Limits, NATS_VERSION, Router};
+use crate::{Identity, Limits, NATS_VERSION, Router, seats};
 
 /// The queue group of JetStream's own subscriptions, which clients may not join.
 const SYSTEM_QUEUE: &[u8] = b"_sys_";
 const TOO_MANY_CLIENTS: Violation = "maximum connections exceeded";
+const TOO_MANY_SUBSCRIPTIONS: Violation = "maximum subscriptions exceeded";
+const EXPIRED: Violation = "User Authentication Expired";
 /// The libraries know these errors by their beginning.
 const NO_ROOM_FOR_CLIENT: Violation =
     "maximum connections exceeded: the memory budget (max_memory) has no room";
@@ -32,6 +34,8 @@ const NO_ROOM_FOR_SUBSCRIPTION: &str =
     "maximum subscriptions exceeded: the memory budget (max_memory) has no room";
 /// The subscriptions that a client may have however full the memory is, so that it can still remove data.
 const MIN_SUBSCRIPTIONS: usize = 4;
+/// The server's own messages may be as large as a route allows.
+const MAX_INTERNAL_PAYLOAD: usize = 64 << 20;
 /// Maximum denials that wait for the driver.
 const MAX_DENIALS: usize = 16;
 /// The memory of a subscription in the router and the node, and that of each token of its subject.
@@ -52,8 +56,7 @@ pub struct Client {
     pub(crate) policy: Option<Arc<Policy>>,
     pub(crate) space: Space,
     login: Login,
-    /// Whether the client is within the server's process.
-    is_local: bool,
+    door: Door,
     /// Whether the client has had its first `PONG`, and may get further `INFO`s.
     is_established: bool,
     unanswered_pings: u32,
@@ -65,6 +68,17 @@ pub struct Client {
     pub(crate) responses: Responses,
     /// The memory of the subscriptions.
     pub(crate) held: usize,
+}
+
+/// The way in which a client has reached the router.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Door {
+    Standard,
+    WebSocket,
+    /// It is within the server's process.
+    Local,
+    /// It is the [server's own](User::is_internal).
+    Internal,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,12 +94,24 @@ enum Login {
 impl Client {
     /// The limits that apply to this client, given the server's.
     fn limits<'a>(&self, configured: &'a Limits) -> Cow<'a, Limits> {
-        if !self.is_local {
-            return Cow::Borrowed(configured);
+        if matches!(self.door, Door::Standard | Door::WebSocket) {
+            let own = self.user().map(|user| (user.max_payload, user.max_subscriptions));
+            let (payload, subscriptions) = own.unwrap_or_default();
+            if payload.or(subscriptions).is_none() {
+                return Cow::Borrowed(configured);
+            }
+            let lower = |own: Option<usize>, server: usize| own.unwrap_or(server).min(server);
+            return Cow::Owned(Limits {
+                max_payload: lower(payload, configured.max_payload),
+                max_subscriptions: lower(subscriptions, configured.max_subscriptions),
+                ..configured.clone()
+            });
         }
         let default = Limits::default();
+        let max_payload =
+            if self.is_internal() { MAX_INTERNAL_PAYLOAD } else { default.max_payload };
         Cow::Owned(Limits {
-            max_payload: default.max_payload.max(configured.max_payload),
+            max_payload: max_payload.max(configured.max_payload),
             max_control_line: default.max_control_line.max(configured.max_control_line),
             ..default
         })
@@ -94,6 +120,15 @@ impl Client {
     /// The user, once the client has logged in.
     pub fn user(&self) -> Option<&User> {
         self.policy.as_ref().map(|policy| &*policy.user)
+    }
+
+    /// Whether the client is the [server's own](User::is_internal).
+    pub fn is_internal(&self) -> bool {
+        self.door == Door::Internal
+    }
+
+    pub(crate) const fn request_check(&mut self) {
+        self.login = Login::Due;
     }
 
     /// The client's protocol, as monitoring names it.
@@ -153,7 +188,7 @@ impl Router {
         address: Option<SocketAddr>,
         nonce: String,
     ) -> ConnectionId {
-        self.add_client(now, address, nonce, false)
+        self.add_client(now, address, nonce, Door::Standard)
     }
 
     pub(crate) fn add_client(
@@ -161,8 +196,9 @@ impl Router {
         now: Time,
         address: Option<SocketAddr>,
         nonce: String,
-        is_websocket: bool,
+        door: Door,
     ) -> ConnectionId {
+        let is_websocket = door == Door::WebSocket;
         let Terms { checks_logins, reserves_operations, auth_timeout, ping_interval } =
             self.terms(is_websocket);
         let role = if reserves_operations { Role::Application } else { Role::Unrestricted };
@@ -175,7 +211,7 @@ impl Router {
             policy: (!checks_logins).then(anyone),
             space: Space::GLOBAL,
             login: Login::Expected,
-            is_local: false,
+            door,
             is_established: false,
             unanswered_pings: 0,
             has_joined: false,
@@ -186,11 +222,14 @@ impl Router {
         };
         let wait = if client.policy.is_some() { ping_interval } else { auth_timeout };
         let id = self.add(now, Peer::Client(Box::new(client)));
-        self.counters.clients += 1;
-        self.counters.total_clients += 1;
         self.set_timer(id, Some(now + wait));
         self.write_info(id);
-        if self.counters.clients > self.limits.max_connections {
+        if door == Door::Internal {
+            return id;
+        }
+        self.counters.clients += 1;
+        self.counters.total_clients += 1;
+        if self.counters.clients > self.limits.max_connections && door != Door::Local {
             self.fail(id, TOO_MANY_CLIENTS);
         } else if self.memory.refuses_clients() {
             self.fail(id, NO_ROOM_FOR_CLIENT);
@@ -203,11 +242,10 @@ impl Router {
     /// Adds a client within the server's process, which needs no credentials and no free connection.
     /// The limits on its payloads, lines and subscriptions are at least the default ones.
     pub fn accept_as(&mut self, now: Time, user: Arc<User>) -> ConnectionId {
-        let most = core::mem::replace(&mut self.limits.max_connections, usize::MAX);
-        let id = self.accept(now, None, String::new());
-        self.limits.max_connections = most;
+        let door = if user.is_internal { Door::Internal } else { Door::Local };
+        let id = self.add_client(now, None, String::new(), door);
         let client = self.client_mut(id);
-        (client.login, client.policy, client.is_local) = (Login::Checking, None, true);
+        (client.login, client.policy) = (Login::Checking, None);
         (client.connect.verbose, client.connect.headers, client.connect.no_responders) =
             (false, true, true);
         self.admit(now, id, Some(user));
@@ -244,7 +282,21 @@ impl Router {
             return self.sweep();
         };
         let has_changed = client.user().is_some_and(|old| old.permissions != user.permissions);
+        let max_payload = client.limits(&self.limits).max_payload;
+        let subscriptions = client.subscriptions.len();
+        let refusal = if old.is_none() && !user.is_internal && seats::is_full(self, space) {
+            Some(seats::NO_SEAT)
+        } else if user.max_subscriptions.is_some_and(|most| most == 0 || most < subscriptions) {
+            Some(TOO_MANY_SUBSCRIPTIONS)
+        } else {
+            user.expires.filter(|expires| *expires <= now).map(|_| EXPIRED)
+        };
+        if let Some(refusal) = refusal {
+            self.fail(id, refusal);
+            return self.sweep();
+        }
         let policy = self.policies.of(user);
+        let client = self.client_mut(id);
         (client.login, client.policy, client.space) =
             (Login::Done, Some(Arc::clone(&policy)), space);
         if has_changed {
@@ -260,6 +312,12 @@ impl Router {
                 self.deny(id, &format!("{text} (sid {})", quoted(&sid)));
                 self.unsubscribe(subscription);
             }
+        }
+        let is_news = |client: &Client| {
+            client.takes_info() && client.limits(&self.limits).max_payload != max_payload
+        };
+        if self.connections[id.0].client().is_some_and(is_news) {
+            self.write_info(id);
         }
         self.report_login(id);
         if old.is_none() {
@@ -281,24 +339,27 @@ impl Router {
             self.advertise();
         }
         self.configure_accounts();
-        for (position, id) in self.client_ids().into_iter().enumerate() {
+        let mut counted = 0;
+        for id in self.client_ids() {
             let client = self.client_mut(id);
+            let is_counted = !client.is_internal();
+            counted += usize::from(is_counted);
             if client.login != Login::Expected || client.policy.is_some() {
                 client.login = Login::Due;
                 self.wake(id);
             }
             let is_over =
                 |it: &Client| it.subscriptions.len() > it.limits(&self.limits).max_subscriptions;
-            if position >= self.limits.max_connections {
+            if is_counted && counted > self.limits.max_connections {
                 self.fail(id, TOO_MANY_CLIENTS);
             } else if self.connections[id.0].client().is_some_and(is_over) {
-                self.fail(id, "maximum subscriptions exceeded");
+                self.fail(id, TOO_MANY_SUBSCRIPTIONS);
             }
         }
         self.sweep();
     }
 
-    fn client_ids(&self) -> Vec<ConnectionId> {
+    pub(crate) fn client_ids(&self) -> Vec<ConnectionId> {
         let open = self.connections().filter(|(_, it)| it.closed().is_none());
         open.filter(|(_, it)| it.client().is_some()).map(|(id, _)| id).collect()
     }
@@ -320,10 +381,11 @@ impl Router {
         let (identity, connection) = (&self.identity, &self.connections[id.0]);
         let Some(client) = connection.client() else { return };
         let urls = self.connect_urls();
+        let max_payload = client.limits(&self.limits).max_payload.min(self.limits.max_payload);
         let mut info = json!({
             "server_id": identity.id, "server_name": identity.name, "version": NATS_VERSION,
             "proto": 1, "go": "none", "host": identity.host, "port": identity.port, "headers": true,
-            "max_payload": self.limits.max_payload, "jetstream": identity.jetstream, "api_lvl": API_LEVEL,
+            "max_payload": max_payload, "jetstream": identity.jetstream, "api_lvl": API_LEVEL,
             "client_id": connection.number, "jetwake": env!("CARGO_PKG_VERSION"),
             "client_ip": client.address.map(|address| address.ip().to_canonical().to_string()),
             "auth_required": identity.auth_required, "tls_required": identity.tls_required,
@@ -356,6 +418,9 @@ impl Router {
         let client = self.client_mut(id);
         if client.policy.is_none() && client.login == Login::Expected {
             return self.fail(id, "Authentication Timeout");
+        }
+        if client.user().and_then(|user| user.expires).is_some_and(|expires| expires <= now) {
+            return self.fail(id, EXPIRED);
         }
         client.responses.expire(now);
         if due > now {
@@ -398,10 +463,15 @@ impl Router {
             }
             Operation::Ping => {
                 self.write(id, |out| out.extend(b"PONG\r\n"));
+                let max_payload = self.limits.max_payload;
+                let is_clustered = !self.identity.cluster.is_empty();
                 let client = self.client_mut(id);
                 let is_first = !std::mem::replace(&mut client.is_established, true);
+                // A library that knows its limit refuses a message which would cost it the connection.
+                let own = client.user().and_then(|user| user.max_payload);
+                let has_own_limit = own.is_some_and(|own| own < max_payload);
                 // The cluster may have changed since the first `INFO`.
-                if is_first && client.connect.protocol >= 1 && !self.identity.cluster.is_empty() {
+                if is_first && client.connect.protocol >= 1 && (is_clustered || has_own_limit) {
                     self.write_info(id);
                 }
             }
@@ -418,6 +488,9 @@ impl Router {
         }
         if connect.no_responders && !connect.headers {
             return Err("no responders requires headers support");
+        }
+        if connect.new_account || !connect.account.is_empty() {
+            return Err(AUTHORIZATION);
         }
         let checks_logins = self.terms_of(id).checks_logins;
         let client = self.client_mut(id);
@@ -456,9 +529,10 @@ impl Router {
             return self.write_ok(id);
         }
         if client.subscriptions.len() >= most {
-            return self.write_error(id, "maximum subscriptions exceeded");
+            return self.write_error(id, TOO_MANY_SUBSCRIPTIONS);
         }
-        if lacks_memory && client.subscriptions.len() >= MIN_SUBSCRIPTIONS {
+        if lacks_memory && client.subscriptions.len() >= MIN_SUBSCRIPTIONS && !client.is_internal()
+        {
             return self.write_error(id, NO_ROOM_FOR_SUBSCRIPTION);
         }
         let key = Key::new(client.space, subject, queue);
@@ -502,11 +576,14 @@ impl Router {
             self.table.subscriptions[subscription].connection = ConnectionId::GONE;
             self.orphans.push(Orphan::Subscription(subscription));
         }
-        self.counters.clients -= 1;
+        let Client { space, has_joined, door, .. } = *self.client_mut(id);
+        self.counters.clients -= usize::from(door != Door::Internal);
         self.memory.count_connections(self.counters.clients);
         self.memory.credits.forget_client(id);
-        let Client { space, has_joined, .. } = *self.client_mut(id);
-        self.accounts.usage_mut(space).clients -= usize::from(has_joined);
+        if has_joined {
+            self.accounts.usage_mut(space).clients -= 1;
+            seats::announce(self, space);
+        }
     }
 
     /// Refuses an operation for which a client has no permission.

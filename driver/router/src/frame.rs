@@ -108,6 +108,8 @@ pub(crate) enum Frame<'a> {
     EndPulls(Space, &'a [u8]),
     /// The sender's [`id`](crate::Identity::id).
     ServerId(&'a [u8]),
+    /// The sender's clients in an account that has a [limit](crate::seats) on them.
+    Clients(Space, u64),
 }
 
 impl<'a> Frame<'a> {
@@ -179,6 +181,7 @@ impl<'a> Frame<'a> {
             Self::Credit(space, inbox) => write(16, space, 0, &[inbox]),
             Self::EndPulls(space, subject) => write(17, space, 0, &[subject]),
             Self::ServerId(id) => write(18, Space::GLOBAL, 0, &[id]),
+            Self::Clients(space, count) => write(19, space, 0, &[&count.to_le_bytes()]),
             Self::Barrier(number) => write(13, Space::GLOBAL, 0, &[&number.to_le_bytes()]),
             Self::Passed(number) => write(14, Space::GLOBAL, 0, &[&number.to_le_bytes()]),
             Self::Response(Message { subject, reply, header, payload }) => {
@@ -247,6 +250,7 @@ impl<'a> Frame<'a> {
             16 => Self::Credit(space, next()?),
             17 => Self::EndPulls(space, next()?),
             18 => Self::ServerId(next()?),
+            19 => Self::Clients(space, u64::from_le_bytes(next()?.try_into().ok()?)),
             3..=9 => {
                 let message =
                     Message { subject: next()?, reply: next()?, header: next()?, payload: next()? };

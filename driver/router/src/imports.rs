@@ -17,7 +17,9 @@ use std::sync::Arc;
 use jetwake::FilterTree;
 use jetwake::sorted::SortedMap;
 
-pub(crate) use self::replies::{Replies, expire, note_lost_interest, redeem, reply_for_traces};
+pub(crate) use self::replies::{
+    Replies, expire, forget_requests, note_lost_interest, redeem, reply_for_traces,
+};
 pub(crate) use self::requests::{Requester, is_service};
 use self::shadows::Shadows;
 pub(crate) use self::shadows::{Links, are_congested, follow, review_shadows};

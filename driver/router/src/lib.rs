@@ -28,7 +28,6 @@ mod access;
 mod accounts;
 mod arrival;
 mod barrier;
-pub mod callout;
 mod client;
 mod congestion;
 mod connection;
@@ -53,15 +52,17 @@ mod pulls;
 mod rooms;
 mod route;
 mod router;
+mod seats;
 mod sharing;
 mod table;
+mod tenancy;
 #[cfg(test)]
 mod tests;
 mod trace;
 
 use std::time::Duration;
 
-pub use access::{Permissions, Role, Rules, User};
+pub use access::{Labels, Permissions, Role, Rules, User};
 pub use arrival::Arrival;
 pub use barrier::Barrier;
 pub use client::Client;
@@ -76,6 +77,7 @@ pub use sharing::{
     AccountSubjects, Destination, Export, Import, Mapping, ResponseType, Sharing, SharingError,
     SharingKind,
 };
+pub use tenancy::Tenancy;
 
 /// The nats-server version that the router announces. Libraries enable features by it.
 pub const NATS_VERSION: &str = "2.15.4";

@@ -63,7 +63,7 @@ impl Router {
         address: Option<SocketAddr>,
         nonce: String,
     ) -> ConnectionId {
-        self.add_client(now, address, nonce, true)
+        self.add_client(now, address, nonce, crate::client::Door::WebSocket)
     }
 
     pub(crate) fn terms(&self, is_websocket: bool) -> Terms {

@@ -144,7 +144,13 @@ impl Router {
 
     /// Follows the accounts of the identity. One that gains JetStream may have subscribers already.
     pub(crate) fn configure_accounts(&mut self) {
-        for space in self.accounts.configure(&self.identity) {
+        let before: Vec<_> = self.accounts.spaces().collect();
+        let newly_served = self.accounts.configure(&self.identity);
+        let after: Vec<_> = self.accounts.spaces().collect();
+        for removed in before.into_iter().filter(|space| after.binary_search(space).is_err()) {
+            crate::imports::forget_requests(self, removed);
+        }
+        for space in newly_served {
             self.node.push(NodeQueue::default());
             let entries = self
                 .table

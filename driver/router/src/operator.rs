@@ -14,9 +14,9 @@ use std::collections::VecDeque;
 use jetwake::random::Random;
 use jetwake::subject::TICKET;
 
-pub(crate) use self::events::Events;
+pub(crate) use self::events::{Events, report_refusal};
 pub use self::requests::Request;
-pub(crate) use self::requests::Requests;
+pub(crate) use self::requests::{Requests, take_imported_request};
 use crate::accounts::Space;
 use crate::forward::Origin;
 use crate::frame::{Audience, Routed};

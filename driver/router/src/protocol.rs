@@ -243,6 +243,9 @@ pub struct Connect {
     pub(crate) headers: bool,
     pub(crate) no_responders: bool,
     pub(crate) protocol: i64,
+    /// Old releases of nats-server let a client choose its account with these. Now they refuse it.
+    pub(crate) account: String,
+    pub(crate) new_account: bool,
     /// The name that the application gave the connection.
     pub name: Option<String>,
     /// The language of the client's library.
@@ -264,6 +267,11 @@ pub struct Connect {
 }
 
 impl Connect {
+    /// The level of the protocol: 1 if the client understands further `INFO`s, or else 0.
+    pub const fn protocol(&self) -> i64 {
+        self.protocol
+    }
+
     /// Reads the options as Go does: keys in any case, `null` for a default, and broken characters replaced.
     pub(crate) fn parse(json: &[u8]) -> Option<Self> {
         let json = without_lone_surrogates(&String::from_utf8_lossy(json));
@@ -300,6 +308,8 @@ impl Default for Connect {
             headers: false,
             no_responders: false,
             protocol: 0,
+            account: String::new(),
+            new_account: false,
             name: None,
             lang: None,
             version: None,

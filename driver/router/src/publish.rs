@@ -128,7 +128,7 @@ impl Router {
         }
         self.accounts.usage_mut(space).from_clients.add(message.size());
         let mapped = imports::map(self, space, message.subject)
-            .filter(|_| !self.client_mut(id).user().is_some_and(|user| user.ignores_mappings));
+            .filter(|_| !self.client_mut(id).user().is_some_and(|user| user.is_internal));
         let local = self.without_domain(message.subject).filter(|_| mapped.is_none());
         let message = Message { subject: local.as_deref().unwrap_or(message.subject), ..message };
         match TraceOptions::of(message.header) {

@@ -22,6 +22,7 @@ use crate::imports;
 use crate::protocol::{Parsed, Violation};
 use crate::pulls;
 use crate::router::Orphan;
+use crate::seats;
 use crate::table::{Key, Members};
 use crate::trace::TraceOptions;
 
@@ -78,6 +79,9 @@ impl Router {
         let [standard, websocket] = self.own_addresses().map(str::as_bytes);
         Frame::Address { standard, websocket }.write(&self.accounts, &mut frames);
         Frame::ServerId(self.identity.id.as_bytes()).write(&self.accounts, &mut frames);
+        for frame in seats::announcements(self) {
+            frame.write(&self.accounts, &mut frames);
+        }
         Frame::Barrier(self.barrier.0).write(&self.accounts, &mut frames);
         self.write(id, |out| *out = frames);
         self.set_timer(id, Some(now + PING_INTERVAL));
@@ -222,6 +226,7 @@ impl Router {
             Frame::ServerId(text) => {
                 self.route_mut(id).id = Some(String::from_utf8_lossy(text).into())
             }
+            Frame::Clients(space, count) => seats::note(self, id, space, count),
             Frame::Barrier(number) => self.write_frame(id, &Frame::Passed(number)),
             Frame::Passed(number) => {
                 self.route_mut(id).confirmed = Some(number);
@@ -264,6 +269,7 @@ impl Router {
 
     pub(crate) fn forget_route(&mut self, id: ConnectionId) {
         self.routes.retain(|_, route| *route != id);
+        self.seats.forget_route(id);
         for entry in take(&mut self.route_mut(id).entries) {
             let routes = self.table.entries[entry].routes.iter_mut();
             routes

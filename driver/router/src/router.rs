@@ -32,6 +32,7 @@ use crate::protocol::{AUTHORIZATION, Parsed};
 use crate::pulls::{self, Pulls};
 use crate::rooms::News;
 use crate::route::MAX_ROUTE_PENDING;
+use crate::seats::Seats;
 use crate::table::Table;
 use crate::trace::Traces;
 use crate::{Barrier, Identity, Limits};
@@ -97,6 +98,7 @@ pub struct Router {
     /// The open route to each other node.
     pub(crate) routes: SortedMap<String, ConnectionId>,
     pub(crate) accounts: Accounts,
+    pub(crate) seats: Seats,
     pub(crate) has_node: bool,
     pub(crate) is_node_withdrawn: bool,
     pub(crate) holds: Holds,
@@ -139,6 +141,7 @@ impl Router {
     pub fn new(identity: Identity, limits: Limits, seed: u64) -> Self {
         let mut router = Self {
             accounts: Accounts::new(),
+            seats: Seats::default(),
             has_node: true,
             is_node_withdrawn: false,
             holds: Holds::default(),
@@ -353,7 +356,8 @@ impl Router {
             self.remove_orphans(ORPHANS_PER_STEP);
         }
         while let Some(&(_, id)) = self.timers.first().filter(|(when, _)| *when <= now) {
-            self.set_timer(id, None);
+            self.timers.pop_first();
+            self.connections[id.0].timer = None;
             match self.connections[id.0].peer {
                 Peer::Client(_) => self.client_timer(id),
                 Peer::Route(_) => self.route_timer(id),
@@ -369,7 +373,8 @@ impl Router {
 
     pub(crate) fn set_timer(&mut self, id: ConnectionId, when: Option<Time>) {
         let connection = &mut self.connections[id.0];
-        let when = when.filter(|_| connection.closed.is_none());
+        let expires = connection.client().and_then(|client| client.user()?.expires);
+        let when = when.into_iter().chain(expires).min().filter(|_| connection.closed.is_none());
         if let Some(old) = std::mem::replace(&mut connection.timer, when) {
             self.timers.remove(&(old, id));
         }

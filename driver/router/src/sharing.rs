@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jetwake::sorted::SortedSet;
-use jetwake::subject::{is_subset, is_valid_filter};
+use jetwake::subject::{collide, is_subset, is_valid_filter};
 
 use self::rename::Rename;
 use crate::mappings::Mappings;
@@ -220,33 +220,59 @@ impl Sharing {
         accounts: &BTreeMap<String, AccountSubjects>,
         system_account: &str,
     ) -> Result<Self, SharingError> {
+        let (this, faults) = Self::of_usable(accounts, system_account);
+        faults.into_iter().next().map_or(Ok(this), Err)
+    }
+
+    /// Like [`new`](Self::new), but it leaves out the imports and mappings that cannot be used, so that no
+    /// account's fault stops another. Returns the faults too.
+    pub fn of_usable(
+        accounts: &BTreeMap<String, AccountSubjects>,
+        system_account: &str,
+    ) -> (Self, Vec<SharingError>) {
         let mut this = Self { system_account: system_account.into(), ..Self::default() };
+        let mut faults = Vec::new();
         for (name, subjects) in accounts {
-            let error =
-                |list, position, why| SharingError { account: name.clone(), list, position, why };
+            let mut fail = |list, position, why| {
+                faults.push(SharingError { account: name.clone(), list, position, why });
+            };
             for (position, export) in subjects.exports.iter().enumerate() {
-                export.check(accounts).map_err(|why| error("exports", position, why))?;
+                export.check(accounts).unwrap_or_else(|why| fail("exports", position, why));
             }
             let mut seen = SortedSet::new();
             for (position, import) in subjects.imports.iter().enumerate() {
-                let grant = Grant::new(name, position, import, accounts)
-                    .map_err(|why| error("imports", position, why))?;
-                if !seen.insert((grant.kind, &import.account, grant.source().to_owned())) {
-                    let why = format!("found {:?} of {:?} twice", grant.source(), import.account);
-                    return Err(error("imports", position, why));
+                match Grant::new(name, position, import, accounts, system_account) {
+                    Err(why) => fail("imports", position, why),
+                    Ok(grant)
+                        if seen.insert((
+                            grant.kind,
+                            &import.account,
+                            grant.source().to_owned(),
+                        )) =>
+                    {
+                        this.grants.push(Arc::new(grant));
+                    }
+                    Ok(grant) => {
+                        let why =
+                            format!("found {:?} of {:?} twice", grant.source(), import.account);
+                        fail("imports", position, why);
+                    }
                 }
-                this.grants.push(Arc::new(grant));
             }
             if !subjects.mappings.is_empty() {
-                let mappings = Mappings::new(&subjects.mappings)
-                    .map_err(|(position, why)| error("mappings", position, why))?;
-                this.mappings.push((name.clone(), Arc::new(mappings)));
+                match Mappings::new(&subjects.mappings) {
+                    Ok(mappings) => this.mappings.push((name.clone(), Arc::new(mappings))),
+                    Err((position, why)) => fail("mappings", position, why),
+                }
             }
         }
-        let Some(grant) = cycles::find(&this.grants) else { return Ok(this) };
-        let why = format!("the import of {:?} forms a cycle", grant.rename.remote());
-        let account = grant.importer.clone();
-        Err(SharingError { account, list: "imports", position: grant.position, why })
+        for (removed, cyclic) in cycles::find(&this.grants).into_iter().enumerate() {
+            let grant = this.grants.remove(cyclic - removed);
+            let why = format!("the import of {:?} forms a cycle", grant.rename.remote());
+            let account = grant.importer.clone();
+            faults.push(SharingError { account, list: "imports", position: grant.position, why });
+        }
+        (this, faults)
     }
 }
 
@@ -256,16 +282,23 @@ impl Grant {
         position: usize,
         import: &Import,
         accounts: &BTreeMap<String, AccountSubjects>,
+        system_account: &str,
     ) -> Result<Self, String> {
         let Import { kind, account: exporter, subject, to, .. } = import;
         check_subject(subject)?;
         let rename = Rename::new(*kind, subject, to.as_deref().unwrap_or(subject))?;
         let exports = accounts.get(exporter).map(|subjects| &subjects.exports);
         let exports = exports.ok_or_else(|| format!("there is no account {exporter:?}"))?;
-        let export = find_export(exports, importer, import).ok_or_else(|| {
-            let kind = if *kind == SharingKind::Stream { "stream" } else { "service" };
-            format!("account {exporter:?} exports no {kind} {subject:?} to account {importer:?}")
-        })?;
+        let implied =
+            if exporter == system_account { implied_exports(exports) } else { Vec::new() };
+        let export = find_export(exports, importer, import);
+        let export =
+            export.or_else(|| find_export(&implied, importer, import)).ok_or_else(|| {
+                let kind = if *kind == SharingKind::Stream { "stream" } else { "service" };
+                format!(
+                    "account {exporter:?} exports no {kind} {subject:?} to account {importer:?}"
+                )
+            })?;
         Ok(Self {
             kind: *kind,
             importer: importer.into(),
@@ -289,6 +322,22 @@ impl Grant {
             SharingKind::Service => self.rename.local(),
         }
     }
+}
+
+/// The pages about itself that any account may import from the system account, unless that exports them on
+/// terms of its own. Upstream: `addSystemAccountExports` in `events.go`.
+fn implied_exports(own: &[Export]) -> Vec<Export> {
+    let subjects = ["$SYS.REQ.ACCOUNT.*.CONNZ", "$SYS.REQ.ACCOUNT.*.STATZ"].into_iter();
+    let is_free = |subject: &&str| {
+        let collides = |export: &Export| collide(subject.as_bytes(), export.subject.as_bytes());
+        !own.iter().any(|export| export.kind == SharingKind::Service && collides(export))
+    };
+    let export = |subject| Export {
+        account_token_position: Some(4),
+        response_type: ResponseType::Stream,
+        ..Export::new(SharingKind::Service, subject)
+    };
+    subjects.filter(is_free).map(export).collect()
 }
 
 /// The export that admits an import. One with exactly its subject overrides those that cover it, and a

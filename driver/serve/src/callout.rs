@@ -1,94 +1,145 @@
 //! Delegates logins to a callout service. `jetwake-auth` makes the requests and judges the responses.
 
-pub(crate) mod admission;
-pub(crate) mod link;
+mod link;
 pub(crate) mod terms;
 
+use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use jetwake_auth::{Applicant, Callout, Grant, Zone};
+use jetwake_auth::{
+    Applicant, Callout, CalloutSettings, KeyKind, PublicKey, Refusal, SigningKey, Zone,
+};
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use self::link::{Question, Response};
-use self::terms::Terms;
+use self::link::Question;
+use crate::admission::Failure;
 use crate::aside;
 use crate::config::Config;
 use crate::error::ServeError;
-use crate::shared::wall_clock;
+use crate::shared::{Shared, wall_clock};
 
-/// Maximum requests that wait for the link. Further logins wait for room, until their time-out.
+/// Maximum requests that wait for a link. Further logins wait for room, until their time-out.
 const MAX_QUEUED: usize = 256;
 
-/// The reason why a login has no grant.
-pub(crate) enum Failure {
-    /// The client is refused, for this cause.
-    Refused(String),
-    /// This server can ask nobody, for example because it stops. The client should try again.
-    Unavailable,
+/// The callout services, as logins see them: the configuration's, or one for each account that has one.
+pub(crate) struct Services {
+    /// The seeds of the server's signing key and curve key.
+    seeds: [[u8; 32]; 2],
+    /// The zone for the `times` of users that name none.
+    pub(crate) zone: Zone,
+    /// By account. A line begins with the first login that needs it.
+    lines: Mutex<BTreeMap<String, Line>>,
 }
 
-/// The callout service, as logins see it. It stays the same while the server runs.
-pub(crate) struct Service {
+/// The way to one service.
+#[derive(Clone)]
+struct Line {
     callout: Arc<Callout>,
     questions: mpsc::Sender<Question>,
 }
 
-impl Service {
-    /// Creates the server's keys, if it has a callout. The receiver is for [`link::run`].
-    pub(crate) fn new(
-        config: &Config,
-    ) -> Result<Option<(Self, mpsc::Receiver<Question>)>, ServeError> {
-        let Some(settings) = config.callout_settings() else { return Ok(None) };
+/// A service's first response, which is yet to be judged.
+pub(crate) struct Answer {
+    pub(crate) callout: Arc<Callout>,
+    pub(crate) applicant: Applicant,
+    pub(crate) user_key: PublicKey,
+    pub(crate) payload: Vec<u8>,
+}
+
+impl Services {
+    /// Creates the server's keys, if it may have a callout.
+    pub(crate) fn new(config: &Config) -> Result<Option<Self>, ServeError> {
+        if !config.has_unlisted_users() {
+            return Ok(None);
+        }
         let (Some(signing_seed), Some(curve_seed)) = (random_bytes(), random_bytes()) else {
             return Err(ServeError::setting("auth_callout", "the system has no randomness"));
         };
-        let callout = Callout::new(settings.clone(), [signing_seed, curve_seed], local_zone());
-        let (questions, receiver) = mpsc::channel(MAX_QUEUED);
-        Ok(Some((Self { callout: Arc::new(callout), questions }, receiver)))
+        Ok(Some(Self {
+            seeds: [signing_seed, curve_seed],
+            zone: local_zone(),
+            lines: Mutex::default(),
+        }))
     }
 
     pub(crate) fn server_id(&self) -> String {
-        self.callout.server_id().to_string()
+        SigningKey::new(KeyKind::Server, &self.seeds[0]).public().to_string()
     }
 
-    /// Asks about a client. All cryptography runs [aside].
-    pub(crate) async fn ask(
+    fn lines(&self) -> MutexGuard<'_, BTreeMap<String, Line>> {
+        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn line(
         &self,
-        terms: &Arc<Terms>,
+        shared: &Arc<Shared>,
+        settings: &CalloutSettings,
+    ) -> Result<Line, Failure> {
+        let open = |lines: &BTreeMap<String, Line>| {
+            lines.get(&settings.account).filter(|line| !line.questions.is_closed()).cloned()
+        };
+        let known = open(&self.lines());
+        if let Some(line) = known.filter(|line| line.callout.settings() == settings) {
+            return Ok(line);
+        }
+        let (own, seeds, zone) = (settings.clone(), self.seeds, self.zone.clone());
+        let callout = aside::compute(move || Arc::new(Callout::new(own, seeds, zone))).await?;
+        let user = shared.gate().user_of(&settings.account);
+        let mut lines = self.lines();
+        let questions = open(&lines).map(|line| line.questions).unwrap_or_else(|| {
+            let (questions, receiver) = mpsc::channel(MAX_QUEUED);
+            tokio::spawn(link::run(Arc::clone(shared), user, receiver));
+            questions
+        });
+        let line = Line { callout, questions };
+        lines.insert(settings.account.clone(), line.clone());
+        Ok(line)
+    }
+
+    /// Asks a service about a client, and judges its answer. All cryptography runs [aside].
+    pub(crate) async fn ask<T: Send + 'static>(
+        &self,
+        shared: &Arc<Shared>,
+        settings: &CalloutSettings,
         applicant: Applicant,
-    ) -> Result<Grant, Failure> {
+        judge: impl FnOnce(Answer) -> Result<T, Refusal> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let Line { callout, questions } = self.line(shared, settings).await?;
         let random = random_bytes().zip(random_bytes()).ok_or(Failure::Unavailable)?;
-        let (callout, own_terms) = (Arc::clone(&self.callout), Arc::clone(terms));
+        let (own, gate) = (Arc::clone(&callout), shared.gate());
+        let timeout = gate.asker.timeout;
         let (request, applicant) = aside::compute(move || {
-            let Terms { timeout, server, .. } = &*own_terms;
-            (callout.request(wall_clock(), *timeout, server, &applicant, random), applicant)
+            (own.request(wall_clock(), timeout, &gate.asker.server, &applicant, random), applicant)
         })
-        .await
-        .map_err(|_| Failure::Unavailable)?;
+        .await?;
         let (user_key, (respond, response)) = (request.user_key, oneshot::channel());
-        let deadline = Instant::now() + terms.timeout;
+        let deadline = Instant::now() + timeout;
         let exchange = async {
-            self.questions.send(Question { request, respond }).await.ok()?;
+            questions.send(Question { request, respond }).await.ok()?;
             response.await.ok()
         };
-        let response = match timeout_at(deadline, exchange).await {
-            Ok(Some(Response::Payload(payload))) => payload,
-            Ok(Some(Response::NoResponders)) => {
+        let refuse = |cause: &dyn std::fmt::Display| {
+            Failure::Refused(cause.to_string()).of_callout(&settings.account)
+        };
+        let payload = match timeout_at(deadline, exchange).await {
+            Ok(Some(response)) if response.is_no_responders => {
                 // Libraries give up after repeated refusals, so the service gets time to reconnect.
                 sleep_until(deadline).await;
-                let account = &self.callout.settings().account;
-                return Err(Failure::Refused(format!("no service listens in account {account:?}")));
+                return Err(refuse(&format_args!(
+                    "no service listens in account {:?}",
+                    settings.account
+                )));
             }
+            Ok(Some(response)) => response.payload,
             Ok(None) => return Err(Failure::Unavailable),
-            Err(_) => return Err(Failure::Refused(format!("no response in {:?}", terms.timeout))),
+            Err(_) => return Err(refuse(&format_args!("no response in {timeout:?}"))),
         };
-        let callout = Arc::clone(&self.callout);
-        let judge = move || callout.judge(wall_clock(), &applicant, user_key, &response);
-        let verdict = aside::compute(judge).await.map_err(|_| Failure::Unavailable)?;
-        verdict.map_err(|refusal| Failure::Refused(refusal.to_string()))
+        let verdict =
+            aside::compute(move || judge(Answer { callout, applicant, user_key, payload })).await?;
+        verdict.map_err(|refusal| refuse(&refusal))
     }
 }
 

@@ -5,6 +5,7 @@ mod account;
 mod callout;
 mod cluster;
 mod jetstream;
+mod operator;
 mod sharing;
 mod syntax;
 #[cfg(test)]
@@ -31,7 +32,7 @@ const TUNING: &str = "trace_verbose trace_headers max_traced_msg_len disable_sub
 /// The keys of features that jetwake lacks.
 const LACKING: &str = "leafnodes leaf gateway mqtt default_js_domain \
     http_base_path proxy_protocol no_header_support no_system_account no_system no_sys_acc \
-    max_sub_tokens max_subscription_tokens operator operators ocsp";
+    max_sub_tokens max_subscription_tokens ocsp";
 
 impl Config {
     /// Applies a file in nats-server's format. Relative paths in it start at the working directory,

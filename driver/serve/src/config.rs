@@ -5,6 +5,7 @@ pub(crate) mod callout;
 pub(crate) mod cluster;
 pub(crate) mod keys;
 pub(crate) mod notes;
+pub(crate) mod operator;
 pub(crate) mod sharing;
 pub(crate) mod websocket;
 
@@ -14,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use jetwake::options::AccountOptions;
+use jetwake_auth::CalloutSettings;
 use jetwake_net::nkey::public_key;
 use jetwake_router::{AccountSubjects, Limits, Role};
 use jetwake_tokio::disk::{KeySources, owner};
@@ -23,10 +25,10 @@ use jetwake_tokio::settings::{
 };
 
 pub(crate) use self::access::{ClientTls, Credentials, Login};
-use self::callout::AuthCallout;
 use self::cluster::Cluster;
 use self::keys::FileKeys;
 use self::notes::{Note, OR_NATS_DEFAULTS};
+use self::operator::OperatorMode;
 use crate::error::ServeError;
 
 /// The highest `max_payload`, as in nats-server.
@@ -133,8 +135,14 @@ pub struct Config {
     pub(crate) idle_jetstream: Option<JetStream>,
     /// The name of the system account, if a file has it among its accounts.
     pub(crate) system_account: Option<String>,
+    /// The limits that a file sets on the clients of accounts, by name.
+    pub(crate) client_limits: BTreeMap<String, access::ClientLimits>,
     /// The service to which a file delegates logins, if any.
-    pub(crate) auth_callout: Option<AuthCallout>,
+    pub(crate) auth_callout: Option<CalloutSettings>,
+    /// Whether a file has set `authorization.timeout`.
+    pub(crate) has_auth_timeout: bool,
+    /// The operators of a file, whose JWTs then define all accounts and users.
+    pub(crate) operator: Option<OperatorMode>,
     /// The place at which a file has listed users.
     pub(crate) users_listed: Option<String>,
     /// The file, line and full key of the settings that [`check`](Self::check) may refuse. A login is
@@ -193,7 +201,10 @@ impl Config {
             keys: FileKeys::default(),
             idle_jetstream: None,
             system_account: None,
+            client_limits: BTreeMap::new(),
             auth_callout: None,
+            has_auth_timeout: false,
+            operator: None,
             users_listed: None,
             places: BTreeMap::new(),
             notes: Vec::new(),
@@ -257,15 +268,19 @@ impl Config {
         Ok(())
     }
 
-    /// Whether there are users: in the configuration, or at a callout service.
+    /// Whether a callout service or an operator admits users.
+    pub(crate) const fn has_unlisted_users(&self) -> bool {
+        self.auth_callout.is_some() || self.operator.is_some()
+    }
+
     pub(crate) const fn has_logins(&self) -> bool {
-        !self.logins.is_empty() || self.auth_callout.is_some()
+        !self.logins.is_empty() || self.has_unlisted_users()
     }
 
     /// Whether clients need no credentials, although no `no_auth_user` says so.
     pub(crate) fn is_open(&self) -> bool {
         let has_only_operators = self.logins.iter().all(|login| login.role == Role::System);
-        self.auth_callout.is_none()
+        !self.has_unlisted_users()
             && (self.logins.is_empty() || self.open_application_account && has_only_operators)
     }
 
@@ -345,6 +360,9 @@ impl Config {
         self.check_clients()?;
         crate::login::Gate::new(self)?;
         self.node_config()?;
+        if let Some(mode) = &self.operator {
+            crate::operator::Books::read(mode)?;
+        }
         if self.is_clustered() {
             crate::routes_only::security(self)?;
         }

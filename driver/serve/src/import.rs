@@ -53,7 +53,7 @@ fn add_accounts(config: &mut Config, names: impl Iterator<Item = String>) -> Vec
         {
             "expected that it has JetStream"
         } else {
-            if config.has_logins() {
+            if config.has_logins() && config.operator.is_none() {
                 tracing::warn!(target: LOG, "nats-server's store has streams of the account {name:?}, which the configuration lacks: no client can use them");
             }
             config.accounts.entry(name).or_default();

@@ -18,6 +18,7 @@
 //! The server has a thread of its own for the node, and one for the sockets and TLS of clients, or
 //! several with four cores or more. `docs/serve.md` is its manual.
 
+mod admission;
 mod aside;
 mod backend;
 mod callout;
@@ -28,11 +29,13 @@ mod error;
 mod guests;
 mod handshake;
 mod import;
+mod internal_client;
 mod link;
 mod listeners;
 mod login;
 mod monitoring;
 mod node_threads;
+mod operator;
 mod refusals;
 mod reload;
 mod routes_only;

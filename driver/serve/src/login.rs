@@ -1,5 +1,6 @@
 //! Finds the user that a client's credentials name. Upstream: `auth.go`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,8 +13,8 @@ use jetwake_router::{Connect, Role, User};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::callout::terms::Terms;
-use crate::config::access::ConnectionType;
+use crate::callout::terms::{Asker, Terms};
+use crate::config::access::{ClientLimits, ConnectionType};
 use crate::config::{Config, Credentials, GLOBAL, Login};
 use crate::error::ServeError;
 use crate::secrets::Claim;
@@ -40,6 +41,9 @@ pub(crate) struct Gate {
     no_auth_user: Option<usize>,
     /// The terms of auth callout, in the gate of the standard listener.
     pub(crate) callout: Option<Arc<Terms>>,
+    pub(crate) asker: Asker,
+    system_account: String,
+    client_limits: BTreeMap<String, ClientLimits>,
     pub(crate) tls: Option<Arc<Tls>>,
     /// The same certificates for the monitoring port, which asks for none of its clients.
     pub(crate) monitor_tls: Option<Arc<Tls>>,
@@ -150,9 +154,12 @@ impl Gate {
             let mut user = User::default();
             (user.name, user.role) = (login.credentials.name().into(), login.role);
             (user.account, user.permissions) = (login.account.clone(), login.permissions.clone());
-            if let Some(callout) = config.callout_settings() {
+            if let Some(callout) = &config.auth_callout {
                 let account = account_of(&user).to_owned();
                 callout.confine(Some(&user.name), &account, &mut user.permissions);
+            }
+            if let Some(limits) = config.client_limits.get(account_of(&user)) {
+                limits.impose(&mut user);
             }
             let is_valid = login.allows(kind) && (maps || !needs_certificate(login));
             (login.credentials.clone(), is_valid.then(|| Arc::new(user)))
@@ -164,7 +171,7 @@ impl Gate {
         let anonymous = if let Some(name) = &config.no_auth_user {
             let unknown = || config.refuse("no_auth_user", format!("there is no user {name:?}"));
             logins[no_auth_user.ok_or_else(unknown)?].1.clone()
-        } else if config.auth_callout.is_none()
+        } else if !config.has_unlisted_users()
             && config.logins.iter().all(|login| login.role == Role::System)
         {
             // As in nats-server, a system account alone does not close the global one.
@@ -188,7 +195,8 @@ impl Gate {
         let credentials = || logins.iter().map(|(credentials, _)| credentials);
         Ok(Self {
             positions: credentials().map(|it| it.name().into()).zip(0..).collect(),
-            has_keys: credentials().any(|it| matches!(it, Credentials::Nkey(_))),
+            has_keys: config.operator.is_some()
+                || credentials().any(|it| matches!(it, Credentials::Nkey(_))),
             has_passwords: credentials().any(|it| matches!(it, Credentials::Password { .. })),
             logins,
             names,
@@ -196,6 +204,9 @@ impl Gate {
             anonymous: anonymous.filter(|_| !maps),
             no_auth_user,
             callout: None,
+            asker: Asker::new(config),
+            client_limits: config.client_limits.clone(),
+            system_account: config.system_account_name().into(),
             tls,
             monitor_tls: None,
             write_deadline: config.write_deadline,
@@ -233,6 +244,22 @@ impl Gate {
         }
     }
 
+    /// A user of an account, without a name or restrictions.
+    pub(crate) fn user_of(&self, account: &str) -> User {
+        let mut user = User::default();
+        user.role = if account == self.system_account { Role::System } else { Role::Application };
+        user.account = if account == GLOBAL { String::new() } else { account.into() };
+        user
+    }
+
+    /// A user that the configuration does not list, with the limits of its account.
+    pub(crate) fn within_account(&self, mut user: Arc<User>) -> Arc<User> {
+        if let Some(limits) = self.client_limits.get(account_of(&user)) {
+            limits.impose(Arc::make_mut(&mut user));
+        }
+        user
+    }
+
     pub(crate) const fn admits_anonymous(&self) -> bool {
         self.anonymous.is_some()
     }
@@ -245,7 +272,7 @@ impl Gate {
             || users.any(|user| user.role != Role::System && user.account.is_empty())
     }
 
-    /// A random text for a new connection if a user has an nkey, and otherwise an empty one.
+    /// A random text for a new connection if a user may have an nkey, and otherwise an empty one.
     pub(crate) fn nonce(&self) -> String {
         if !self.has_keys {
             return String::new();

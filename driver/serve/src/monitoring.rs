@@ -2,6 +2,7 @@
 
 pub(crate) mod requests;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::error::ServeError;
 use crate::listeners::bind_monitor;
 use crate::login::Gate;
 use crate::shared::Shared;
-use crate::{JetStream, LOG};
+use crate::{Account, JetStream, LOG};
 
 /// The request for a server's part of the status page.
 const REPORT: &str = "$SYS.REQ.SERVER.PING.JETWAKE_REPORT";
@@ -74,9 +75,8 @@ impl Monitoring {
         let (dir, for_pages) = (config.data_dir().unwrap_or_default(), Arc::clone(shared));
         let system_user = config.logins.iter().find(|login| login.role == Role::System);
         let system_account = system_user.map(|it| it.account.clone()).filter(|it| !it.is_empty());
-        // A callout service may admit users to it, although the configuration lists none.
-        let for_callout = config.auth_callout.as_ref().and(config.system_account.clone());
-        let system_account = system_account.or(for_callout);
+        let unlisted = config.system_account.clone().filter(|_| config.has_unlisted_users());
+        let system_account = system_account.or(unlisted);
         let (settings, shown) = watch::channel(Settings::default());
         let mut about = About {
             id: shared.with(|state| state.router.identity().id.clone()),
@@ -116,19 +116,28 @@ impl Monitoring {
         self.inspector.set_global_account_reachable(self.shared.gate().reaches_global_account());
         let jetstream = config.jetstream.as_ref().or(config.idle_jetstream.as_ref());
         let tags = jetstream.map(|it| it.tags.clone()).unwrap_or_default();
-        let accounts = config.accounts.iter().map(|(name, it)| {
-            let mut limits = AccountLimits::default();
-            (limits.max_memory, limits.max_file) = (it.max_memory, it.max_file);
-            limits.max_bytes = it.max_bytes;
-            (name.clone(), limits)
-        });
+        if config.operator.is_none() {
+            self.describe_accounts(&config.accounts);
+        }
         self.inspector.update(|about| {
-            (about.tags, about.accounts) = (tags, accounts.collect());
+            about.tags = tags;
             about.limits = config.jetstream.as_ref().map(limits).unwrap_or_default();
             about.cluster = config.cluster_name().into();
         });
         let (server, system) = (self.inspector.describe_server(), self.system_account.as_deref());
         self.shared.route(|router| router.report_events(self.shared.now(), server, system));
+    }
+
+    /// Sets the accounts with JetStream, and their limits.
+    pub(crate) fn describe_accounts(&self, accounts: &BTreeMap<String, Account>) {
+        let describe = |(name, account): (&String, &Account)| {
+            let mut limits = AccountLimits::default();
+            limits.max_memory = account.max_memory;
+            limits.max_file = account.max_file;
+            limits.max_bytes = account.max_bytes;
+            (name.clone(), limits)
+        };
+        self.inspector.update(|about| about.accounts = accounts.iter().map(describe).collect());
     }
 
     /// Warns once the node is ready if the global account has streams here, but no user.

@@ -1,16 +1,19 @@
 //! Compares a new configuration with the running one, and describes it to the router and the node.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use jetwake::event::ClientEvent;
 use jetwake::options::{AccountOptions, ServerLimits};
 use jetwake::wire::ClientInfo;
 use jetwake_router::{Identity, Limits};
-use jetwake_tokio::settings::{JetStream, ServerConfig};
+use jetwake_tokio::settings::{Account, JetStream, ServerConfig};
 
 use crate::config::Config;
 use crate::config::callout::AUTH_CALLOUT;
+use crate::config::operator::{OPERATOR, RESOLVER};
 use crate::error::ServeError;
 use crate::login::{Gate, maps_certificates};
 use crate::server::most_connections;
@@ -33,7 +36,9 @@ pub(crate) fn describe(
         );
         return Err(ServeError::setting("accounts", why));
     }
-    identity.accounts_without_jetstream = without;
+    if config.operator.is_none() {
+        identity.accounts_without_jetstream = without;
+    }
     let has_cluster = config.is_clustered() || config.cluster.name.is_some();
     identity.cluster = if has_cluster { config.cluster_name().into() } else { String::new() };
     identity.advertise = config.advertised(address.ip(), address.port());
@@ -48,10 +53,7 @@ pub(crate) fn describe(
     limits.max_payload = config.max_payload();
     limits.route_silence = config.route_silence();
     limits.auth_timeout += config.tls.as_ref().map_or(Duration::ZERO, |tls| tls.delay());
-    // The server's own client for a callout takes no other's place.
-    let own_clients = usize::from(config.auth_callout.is_some());
-    limits.max_connections =
-        limits.max_connections.min(most_connections()).saturating_add(own_clients);
+    limits.max_connections = limits.max_connections.min(most_connections());
     Ok((identity, limits))
 }
 
@@ -77,12 +79,20 @@ pub(crate) fn check_same_identities(old: &Config, new: &Config) -> Result<(), Se
         "no_auth_user"
     } else if old.system_account_name() != new.system_account_name() {
         "system_account"
-    } else if old.callout_settings() != new.callout_settings() {
+    } else if old.auth_callout != new.auth_callout {
         AUTH_CALLOUT
+    } else if old.operator.is_some() != new.operator.is_some() {
+        OPERATOR
+    } else if resolver_dir(old) != resolver_dir(new) {
+        RESOLVER
     } else {
         return Ok(());
     };
     Err(new.refuse(changed, "a change needs a restart".into()))
+}
+
+fn resolver_dir(config: &Config) -> Option<&Path> {
+    Some(&config.operator.as_ref()?.full.as_ref()?.dir)
 }
 
 /// The names of the changed settings that a running server cannot apply while it keeps its backend.
@@ -160,22 +170,32 @@ pub(crate) fn enabled(mut accounts: Vec<String>) -> ClientEvent {
     ClientEvent::EnabledAccounts(accounts)
 }
 
-/// The events that bring a running node up to date.
+/// The events that give a node its accounts: all that it has served, in the order of their numbers, their
+/// limits, and those that have JetStream now.
+pub(crate) fn account_events(
+    jetstream: &JetStream,
+    numbered: &[String],
+    limits: &BTreeMap<String, Account>,
+    with_jetstream: Vec<String>,
+) -> Vec<ClientEvent> {
+    let unlimited = Account::default();
+    let options = |name: &String| limits.get(name).unwrap_or(&unlimited).options(name);
+    vec![
+        ClientEvent::ServeAccounts(numbered.iter().map(options).collect()),
+        ClientEvent::Quotas(jetstream.quotas(limits).into()),
+        enabled(with_jetstream),
+    ]
+}
+
+/// The other events that bring a running node up to date.
 pub(crate) fn node_events(
     old: &Config,
     new: &Config,
     node: &ServerConfig,
     identity: &Identity,
 ) -> Vec<ClientEvent> {
-    let options = |name: &String| new.accounts.get(name).cloned().unwrap_or_default().options(name);
-    let mut events = vec![
-        system_account(identity),
-        ClientEvent::ServeAccounts(identity.accounts.iter().map(options).collect()),
-        ClientEvent::MaxMessage(node.settings.limits.message),
-    ];
-    events.extend(
-        new.jetstream.iter().map(|it| ClientEvent::Quotas(it.quotas(&new.accounts).into())),
-    );
+    let mut events =
+        vec![system_account(identity), ClientEvent::MaxMessage(node.settings.limits.message)];
     events.extend(new.jetstream.iter().map(|it| server_limits(it, node)));
     let has_long_acks =
         |config: &Config| config.jetstream.as_ref().is_some_and(|it| it.js_ack_fc_v2);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use data_encoding::BASE32_NOPAD;
 use jetwake_net::randomness;
-use jetwake_router::{ConnectionId, Identity, Router};
+use jetwake_router::{Connection, ConnectionId, Identity, Router};
 use jetwake_tokio::monitor::Monitor;
 use jetwake_tokio::open_files;
 use tokio::runtime::{Handle, Runtime};
@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::LOG;
 use crate::backend::{Backend, Reports};
-use crate::callout::{Service, link};
+use crate::callout::Services;
 use crate::config::Config;
 use crate::drain::{SHUTDOWN, close_all, drain};
 use crate::error::ServeError;
@@ -25,6 +25,7 @@ use crate::import::Importer;
 use crate::listeners::{Addresses, Listeners, local_url};
 use crate::login::Gate;
 use crate::monitoring::Monitoring;
+use crate::operator::Authority;
 use crate::shared::Shared;
 use crate::socket_threads::SocketThreads;
 
@@ -121,9 +122,9 @@ impl Server {
         let addresses = listeners.addresses;
         let mut identity = Identity::default();
         let id = [(); 5].map(|()| randomness::draw().to_le_bytes()).concat();
-        let (callout, questions) = Service::new(&config)?.unzip();
-        identity.id = match &callout {
-            Some(service) => service.server_id(),
+        let (callouts, authority) = (Services::new(&config)?, Authority::open(&config)?);
+        identity.id = match &callouts {
+            Some(services) => services.server_id(),
             None => format!("N{}", &BASE32_NOPAD.encode(&id)[..55]),
         };
         (identity.name, identity.domain) = (config.server_name.clone(), config.domain.clone());
@@ -135,11 +136,14 @@ impl Server {
         }
         let mut router = Router::new(identity, limits, randomness::draw());
         router.run_without_node();
-        config.sharing()?.apply(&mut router);
-        let shared = Arc::new(Shared::new(router, gate, callout));
+        let shared = Arc::new(Shared::new(router, gate, callouts, authority));
         importer.attach(&shared);
 
         let (monitor, monitoring) = Monitoring::start(&shared, &config)?;
+        if let Some(rules) = config.account_rules()? {
+            shared.route(|router| rules.apply(router));
+        }
+        publish_accounts(&shared, &config, &monitoring);
         let ((accepts, accepting), monitor) = (watch::channel(true), Arc::new(monitor));
         let ((failed, ended), (drain, drained)) = (mpsc::channel(1), mpsc::channel(1));
         let reports = Reports { failed: failed.clone(), drain: drain.clone() };
@@ -149,8 +153,8 @@ impl Server {
         let connections = spawn("clients", (Arc::clone(&monitor), failed.clone()), move || {
             run_clients(for_clients, accepting, for_requests, sockets, drained)
         })?;
-        if let Some(questions) = questions {
-            connections.spawn(link::run(Arc::clone(&shared), questions, accepts.subscribe()));
+        if let Some(authority) = shared.authority.clone() {
+            connections.spawn(authority.run(Arc::clone(&shared)));
         }
         backend.open_routes(&shared, &connections, None);
         if backend.node.is_some() {
@@ -267,8 +271,21 @@ impl Server {
     }
 }
 
+/// In operator mode, gives the accounts to a router whose backend is about to start.
+fn publish_accounts(shared: &Shared, config: &Config, monitoring: &Monitoring) {
+    if let Some(authority) = &shared.authority {
+        let mut office = authority.office();
+        office.roster.configure(config, monitoring);
+        authority.publish(shared, &mut office);
+    }
+}
+
 fn threads_ended() -> ServeError {
     ServeError::setting("server", "its threads have ended")
+}
+
+fn is_outside_client(connection: &Connection) -> bool {
+    connection.client().is_some_and(|client| !client.is_internal())
 }
 
 fn client_ids(shared: &Shared) -> Vec<ConnectionId> {
@@ -276,20 +293,20 @@ fn client_ids(shared: &Shared) -> Vec<ConnectionId> {
         state
             .router
             .connections()
-            .filter(|(_, it)| it.client().is_some())
+            .filter(|(_, connection)| is_outside_client(connection))
             .map(|(id, _)| id)
             .collect()
     })
 }
 
 pub(crate) fn close_clients(shared: &Shared) {
-    close_all(shared, |it| it.client().is_some());
+    close_all(shared, is_outside_client);
 }
 
 fn close_client(shared: &Shared, id: ConnectionId) {
     shared.with(|state| {
         // A route may have the ID by now.
-        if state.router.connection(id).is_some_and(|it| it.client().is_some()) {
+        if state.router.connection(id).is_some_and(is_outside_client) {
             state.router.close(id, SHUTDOWN);
         }
     });

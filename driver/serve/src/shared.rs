@@ -12,11 +12,12 @@ use jetwake_router::{ConnectionId, Router};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
-use crate::callout::Service;
+use crate::callout::Services;
 use crate::guests::Guests;
 use crate::link::Waiting;
 use crate::login::Gate;
 use crate::monitoring::requests::Reload;
+use crate::operator::Authority;
 use crate::refusals::Refusals;
 use crate::secrets::Verified;
 
@@ -75,11 +76,14 @@ pub(crate) struct Shared {
     /// Signals that the last client has left.
     pub(crate) emptied: Notify,
     pub(crate) verified: Verified,
-    pub(crate) callout: Option<Service>,
+    pub(crate) callouts: Option<Services>,
+    /// The accounts, in operator mode.
+    pub(crate) authority: Option<Arc<Authority>>,
     pub(crate) guests: Guests,
     denials: Refusals,
     pub(crate) failed_logins: Refusals,
     pub(crate) disconnections: Refusals,
+    pub(crate) refused_claims: Refusals,
     rearm: Notify,
     clock: Clock,
     /// The way to the program, if it reloads for operators.
@@ -97,15 +101,22 @@ impl std::fmt::Debug for Shared {
 }
 
 impl Shared {
-    pub(crate) fn new(router: Router, gate: Gate, callout: Option<Service>) -> Self {
+    pub(crate) fn new(
+        router: Router,
+        gate: Gate,
+        callouts: Option<Services>,
+        authority: Option<Arc<Authority>>,
+    ) -> Self {
         let clock = Clock { started: wall_clock(), origin: Instant::now() };
         Self {
             verified: Verified::default(),
-            callout,
+            callouts,
+            authority,
             guests: Guests::new(),
             denials: Refusals::default(),
             failed_logins: Refusals::default(),
             disconnections: Refusals::default(),
+            refused_claims: Refusals::default(),
             state: Mutex::new(State {
                 router,
                 settings: Vec::new(),

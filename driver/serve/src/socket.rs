@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Sleep, sleep, sleep_until, timeout};
 
 use crate::LOG;
-use crate::callout::admission::Admission;
+use crate::admission::Admission;
 use crate::drain::{MAX_DRAIN, SHUTDOWN};
 use crate::guests::{Habit, IDLE, OverTcp, Seat};
 use crate::login::{Evidence, Gate};
@@ -49,7 +49,7 @@ pub(crate) struct Registered {
     cause: OnceLock<String>,
     /// The nkey whose signature has been verified.
     signed: OnceLock<Box<str>>,
-    /// The decision of the callout service, if that has admitted the client.
+    /// The decision that has admitted the client, unless the configuration lists its user.
     pub(crate) admission: OnceLock<Box<Admission>>,
 }
 
@@ -84,6 +84,9 @@ impl Registered {
             return admission.apply(self);
         }
         evidence.cookies.iter().for_each(|cookies| cookies.complete(&mut connect));
+        if self.shared.authority.is_some() {
+            return Box::pin(Admission::seek(self, &gate, evidence, &connect)).await;
+        }
         let verifier = gate.verifier(evidence, &mut connect);
         let (proof, verified) = (evidence.proof.as_ref(), &self.shared.verified);
         let mut admitted = None;
@@ -211,6 +214,9 @@ pub(crate) async fn serve_route(shared: Arc<Shared>, Route { name, stream, input
         id
     });
     drop(input);
+    if let Some(authority) = &shared.authority {
+        authority.rounds.note_route();
+    }
     Pump::new(&Registered::new(shared, id), stream).run(None).await;
 }
 
@@ -486,15 +492,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Pump<S> {
             if buffer.filled().is_empty() {
                 return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
             }
-            let Registered { shared, id, admission, .. } = &*self.connection;
+            let Registered { shared, id, .. } = &*self.connection;
             let (pause, woke_node) = shared.with(|State { router, node, .. }| {
                 let awaited = router.connection(*id).map_or(0, Connection::awaited);
-                let receive =
-                    |router: &mut Router| router.receive(shared.now(), *id, buffer.filled());
-                let is_too_fast = match admission.get() {
-                    Some(admission) => admission.allowance.apply(router, *id, receive),
-                    None => receive(router),
-                };
+                let is_too_fast = router.receive(shared.now(), *id, buffer.filled());
                 let pause = is_too_fast.then(|| slow_pause(awaited, router.limits()));
                 (pause, node.as_ref().is_some_and(|waiting| waiting.is_over(router)))
             });

@@ -16,6 +16,8 @@ pub mod listener;
 pub mod nats;
 #[path = "../../../fuzz/src/nats_store.rs"]
 pub mod nats_store;
+#[path = "../../../fuzz/src/operator.rs"]
+pub mod operator;
 #[path = "../../../fuzz/src/router.rs"]
 pub mod router;
 #[path = "../../../fuzz/src/transport.rs"]
@@ -24,7 +26,11 @@ mod transport;
 #[test]
 fn every_committed_input_passes_its_check() {
     for (target, check) in [
-        ("auth_claims", claims::response as fn(&[u8])),
+        ("auth_account", operator::account as fn(&[u8])),
+        ("auth_activation", operator::activation),
+        ("auth_claims", claims::response),
+        ("auth_operator", operator::operator),
+        ("auth_user", operator::user),
         ("certificates", driver::certificates),
         ("disk_format_2", format_2::convert),
         ("frame", frames::frame),

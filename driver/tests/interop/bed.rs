@@ -131,6 +131,12 @@ pub(crate) fn nats_tool() -> Option<PathBuf> {
     has_go().then(|| BUILT.get_or_init(build).clone())
 }
 
+/// The `nsc` tool of the release in `tests/interop/nsc/go.mod`. It needs Go.
+pub(crate) fn nsc_tool() -> &'static Path {
+    static BUILT: OnceLock<PathBuf> = OnceLock::new();
+    BUILT.get_or_init(|| build("nsc", "go.mod", "github.com/nats-io/nsc/v2", "nsc"))
+}
+
 /// Whether the servers can be built. Without Go it says so, or fails in CI. `JETWAKE_INTEROP=off`
 /// skips these tests, for a run of all the others.
 fn has_go() -> bool {

@@ -53,6 +53,7 @@ mod mixed;
 mod nodes;
 mod observe;
 mod operations;
+mod operator_mode;
 mod procedures;
 mod quorums;
 mod random;

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use super::bed::{nats_tool, upstream};
+use super::bed::{nats_tool, nsc_tool, upstream};
 use crate::support::{PROGRAM, Ports, ensure, tempdir, tree, utf8, wait_for};
 
 /// The line that the script prints after each block.
@@ -114,7 +114,8 @@ fn run(blocks: &[Block], program: &Path) {
         let free = ports.address(index).replace("127.0.0.1:", "");
         script = script.replace(&format!("<{port}>"), &free);
     }
-    let programs = [("jetwake", program), ("nats", &nats), ("nats-server", upstream())];
+    let mut programs = vec![("jetwake", program), ("nats", &nats), ("nats-server", upstream())];
+    programs.extend(script.contains("nsc ").then(|| ("nsc", nsc_tool())));
     let mut shell = Shell::start(&script, &programs);
     for (number, Block { commands, output }) in blocks.iter().enumerate() {
         let printed = shell.output_of(number, commands);
@@ -173,4 +174,26 @@ fn a_cluster_is_rescued() {
 #[test]
 fn two_accounts_share_a_stream() {
     follow(&["procedures/share"]);
+}
+
+#[test]
+fn an_operator_pushes_an_account_and_revokes_a_user() {
+    follow(&["procedures/operator"]);
+}
+
+/// nats-server runs the procedure until its last step, which needs its accounts and its stream.
+#[test]
+fn an_operators_accounts_and_streams_are_taken_over() {
+    let mut steps = blocks("procedures/operator");
+    let last = steps.pop().unwrap();
+    for Block { commands, output } in &mut steps {
+        *commands = commands.replace("jetwake serve", "nats-server");
+        output.clear();
+    }
+    let commands = "kill %1; wait; rm server.log\n\
+        JETWAKE_NATS_DEFAULTS=true jetwake serve -c acme.conf 2> server.log &\n\
+        until grep 'Server is ready' server.log; do sleep 1; done\n\
+        nats --creds alice.creds stream get ORDERS 1\n";
+    steps.extend([Block { commands: commands.into(), output: "one chair".into() }, last]);
+    run(&steps, Path::new(PROGRAM));
 }

@@ -21,14 +21,14 @@ async fn start(servers: &mut Servers, index: usize) {
 }
 
 /// Starts three servers with new certificates and the same configuration.
-async fn start_all(servers: &mut Servers, conf: &str) {
+pub(crate) async fn start_all(servers: &mut Servers, conf: &str) {
     certify(&servers.path("certs"), "n0 n1 n2").succeeds();
     for index in 0..3 {
         start_with(servers, index, conf).await;
     }
 }
 
-async fn start_with(servers: &mut Servers, index: usize, conf: &str) {
+pub(crate) async fn start_with(servers: &mut Servers, index: usize, conf: &str) {
     start_with_flags(servers, index, conf, &[]).await;
 }
 

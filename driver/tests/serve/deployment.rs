@@ -325,7 +325,7 @@ fn a_test_names_the_feature_or_the_guard_that_would_be_lost() {
             .env("XDG_DATA_HOME", servers.dir(0))
             .run()
     };
-    test("system_account: A, operator: a.jwt").fails(1, "operator: `jetwake serve` does not");
+    test("system_account: A, operator: a.jwt").fails(1, "operator: expected a JWT, or a file");
     test("jetstream { key: k }, jetstream: on").fails(1, "found a second time");
     test("GATEWAY: { pub: a }, authorization { user: a, permissions: $GATEWAY }").succeeds();
     for unused in [
@@ -338,12 +338,7 @@ fn a_test_names_the_feature_or_the_guard_that_would_be_lost() {
     ] {
         test(unused).succeeds();
     }
-    for used in [
-        "http_base_path: '/nats'",
-        "leafnodes { remotes: [{}] }",
-        "accounts { A { limits { max_connections: 1 } } }",
-        "websocket { jwt_cookie: a }",
-    ] {
+    for used in ["http_base_path: '/nats'", "leafnodes { remotes: [{}] }", "max_sub_tokens: 4"] {
         test(used).fails(1, "does not support");
     }
 }

@@ -343,7 +343,7 @@ fn a_guard_that_would_not_hold_is_refused() {
         ("websocket { port: -1 }", "or no_tls"),
         ("tls { FILES, verify: true }, websocket { PLAIN, host: 0.0.0.0 }", ":1: websocket: host:"),
         ("websocket { PLAIN, allowed_origins: [example.com] }", "expected a URL"),
-        ("websocket { PLAIN, jwt_cookie: a }", "websocket.jwt_cookie"),
+        ("websocket { PLAIN, jwt_cookie: a }", "websocket: jwt_cookie: expected an operator"),
         ("websocket { PLAIN, no_auth_user: a }", "websocket: no_auth_user: there is no"),
         ("websocket { PLAIN, headers { Upgrade: a } }", "is reserved"),
         (r#"websocket { PLAIN, headers { A: "a\r\nB: b" } }"#, "not a valid header"),

@@ -1,5 +1,6 @@
-//! Tables of a callout's requests, responses and settings.
+//! Tables of a callout's requests, responses and settings, and of an operator's accounts.
 
+mod registry;
 mod requests;
 mod responses;
 mod users;

@@ -16,8 +16,15 @@ fn a_request_describes_the_server_and_the_client() {
     let tls =
         TlsSession { version: "1.3".into(), cipher: "C".into(), verified_chain: vec![vec![0; 49]] };
     let host = "::ffff:10.1.2.3".parse().ok();
-    let applicant =
-        Applicant { id: 7, host, is_websocket: true, nonce: "n".into(), connect, tls: Some(tls) };
+    let applicant = Applicant {
+        id: 7,
+        host,
+        is_websocket: true,
+        nonce: "n".into(),
+        connect,
+        tls: Some(tls),
+        sentinel: None,
+    };
     let Login { callout, request, .. } = Login::with(None, applicant);
     let payload = request.payload.split(|byte| *byte == b'.').nth(1).unwrap();
     let claims: Value =

@@ -177,13 +177,24 @@ fn set_interest(router: &mut Router, responder: Space, filter: &[u8], takes_repl
     router.change_entry(entry, |entry| entry.links.takes_replies = takes_replies);
 }
 
+fn has_reader(router: &Router, space: Space, inbox: &[u8]) -> bool {
+    let mut found = Vec::new();
+    router.table.matching(space, inbox, &mut found);
+    found.iter().any(|entry| router.table.entries[*entry].has_clients())
+}
+
 /// Notes a request that crosses. Returns the reply subject for the other account, unless it stays as it is.
 pub(super) fn open(router: &mut Router, reply: &[u8], terms: Terms) -> Option<Vec<u8>> {
     if reply.is_empty() || reply.starts_with(ACK) {
         return None;
     }
     let (now, is_pull, reply) = (router.now, terms.puller.is_some(), Bytes::copy_from_slice(reply));
-    let (Terms { requester, responder, .. }, replies) = (terms, &mut router.replies);
+    let Terms { requester, responder, .. } = terms;
+    if is_pull && !has_reader(router, requester, &reply) {
+        // No request has this subject, so the consumer sees that nobody would get its messages.
+        return Some(router.replies.subject(Id { requester, serial: 0, secret: 0 }, true));
+    }
+    let replies = &mut router.replies;
     let open = replies.open.entry(requester).or_default();
     // A client may pull many times with one inbox.
     let known = is_pull.then(|| open.inboxes.get(&(reply.clone(), responder))).flatten();
@@ -322,18 +333,23 @@ pub(crate) fn note_lost_interest(router: &mut Router, key: &Key) {
     let literal = key.subject.iter().position(|byte| b"*>".contains(byte));
     let start = key.subject.slice(..literal.unwrap_or(key.subject.len()));
     let below = open.inboxes.range((start.clone(), Space::GLOBAL)..);
-    let mut found = Vec::new();
-    let mut is_unheard = |inbox: &[u8]| {
-        router.table.matching(key.space, inbox, &mut found);
-        !found.iter().any(|entry| router.table.entries[*entry].has_clients())
-    };
     let ended: Vec<_> = below
         .take_while(|((inbox, _), _)| inbox.starts_with(&start))
-        .filter(|((inbox, _), _)| matches(&key.subject, inbox) && is_unheard(inbox))
+        .filter(|((inbox, _), _)| {
+            matches(&key.subject, inbox) && !has_reader(router, key.space, inbox)
+        })
         .map(|(_, serial)| *serial)
         .collect();
     for serial in ended {
         close(router, key.space, serial);
+    }
+}
+
+/// Forgets the requests of an account that has been removed. One that takes its name must get no response.
+pub(crate) fn forget_requests(router: &mut Router, requester: Space) {
+    let Some(open) = router.replies.open.get(&requester) else { return };
+    for serial in Vec::from_iter(open.requests.keys().chain(open.pulls.keys()).copied()) {
+        close(router, requester, serial);
     }
 }
 

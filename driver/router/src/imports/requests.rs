@@ -13,6 +13,7 @@ use crate::forward::Origin;
 use crate::frame::{Audience, Routed};
 use crate::gets::is_get;
 use crate::mappings::Mapped;
+use crate::operator::take_imported_request;
 use crate::protocol::{Message, with_field};
 use crate::publish::{self, API, RESTORE};
 use crate::pulls::NEXT;
@@ -65,6 +66,12 @@ pub(super) fn is_for_jetstream(subject: &[u8]) -> bool {
     let mut tokens = rest.split(|byte| *byte == b'.');
     matches!(tokens.next(), Some(b"API" | b"ACK" | b"FC" | b"SNAPSHOT"))
         || tokens.next() == Some(b"API")
+}
+
+/// Whether a request asks a consumer for messages, under any prefix that a further import may replace.
+fn is_pull(subject: &[u8], payload: &[u8]) -> bool {
+    memchr::memmem::find(subject, b".CONSUMER.MSG.NEXT.").is_some()
+        || subject.starts_with(b"$JS.ACK.") && payload.starts_with(b"+NXT")
 }
 
 fn matching(router: &Router, importer: Space, subject: &[u8]) -> Vec<usize> {
@@ -134,7 +141,7 @@ fn send_through(
     let info = describe(router, &requester, routed, share).to_string();
     requester.first.get_or_insert((*importer, share));
     let header = &with_field(routed.message.header, INFO, info.as_bytes());
-    let puller = requester.client.filter(|_| to.starts_with(NEXT));
+    let puller = requester.client.filter(|_| is_pull(to, routed.message.payload));
     let terms = Terms { threshold, puller, ..Terms::new(*importer, *exporter, response_type) };
     let own_reply = replies::open(router, routed.message.reply, terms);
     let reply = own_reply.as_deref().unwrap_or(routed.message.reply);
@@ -179,6 +186,10 @@ fn deliver(
     published: &[u8],
 ) -> bool {
     let (origin, Routed { space, to, message, .. }) = (requester.origin, *request);
+    if space == Space::System && !requester.is_on_behalf && take_imported_request(router, &message)
+    {
+        return true;
+    }
     if !is_for_jetstream(to) {
         return offer_with_plain_copy(router, origin, request, published);
     }

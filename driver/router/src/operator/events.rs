@@ -17,7 +17,7 @@ use crate::forward::Origin;
 use crate::frame::{Audience, Routed};
 use crate::imports::{self, Requester};
 use crate::protocol::{AUTHORIZATION, MALFORMED, Message};
-use crate::{Connection, ConnectionId, Router};
+use crate::{Connection, ConnectionId, Router, seats};
 
 /// The closed connections that `connz` remembers.
 const MAX_CLOSED: usize = 1024;
@@ -48,9 +48,47 @@ pub(super) fn reason(connection: &Connection) -> Option<&'static str> {
         "maximum subscriptions exceeded" => "Maximum Subscriptions Exceeded",
         "maximum control line exceeded" => "Maximum Control Line Exceeded",
         "Maximum Payload Violation" => "Maximum Message Payload Exceeded",
-        "User Authentication Expired" => "Authentication Expired",
+        "User Authentication Expired" | "Account Authentication Expired" => {
+            "Authentication Expired"
+        }
+        "User Authentication Revoked" => "Credentials Revoked",
+        seats::NO_SEAT => "Maximum Account Connections Exceeded",
         other => other,
     })
+}
+
+/// Publishes an event in an account, if it has a subscriber there.
+fn emit_in(
+    router: &mut Router,
+    space: Space,
+    subject: &str,
+    event: impl FnOnce(&mut Router) -> Value,
+) {
+    if router.has_subscriber(space, subject) {
+        let (to, payload) = (subject.as_bytes(), event(router).to_string());
+        let message = Message { subject: to, payload: payload.as_bytes(), ..Message::default() };
+        // A slow operator must not pause the client that the event is about.
+        let pressure = take(&mut router.congestion.pressure);
+        let (origin, event) =
+            (Origin::Node(None), &Routed { space, to, audience: Audience::Clients, message });
+        router.forward(origin, event);
+        imports::cross(router, Requester::server(origin, event), event);
+        router.congestion.pressure = pressure;
+    }
+}
+
+/// Tells the account of a callout service that a client is refused, and why.
+pub(crate) fn report_refusal(router: &mut Router, id: ConnectionId, space: Space, cause: &str) {
+    emit_in(router, space, "$SYS.ACCOUNT.CLIENT.AUTH.ERR", |router| {
+        let connection = &router.connections[id.0];
+        let mut client = router.client_info(connection).unwrap_or_else(|| json!({}));
+        client["acc"] = router.accounts.public_name(space).into();
+        let fields = json!({
+            "client": client, "reason": cause,
+            "sent": traffic(connection.received), "received": traffic(connection.sent),
+        });
+        router.advisory("client_disconnect", fields)
+    });
 }
 
 impl Router {
@@ -91,25 +129,14 @@ impl Router {
         self.accounts.public_name(space).replace(is_special, "_")
     }
 
-    fn has_subscriber(&self, subject: &str) -> bool {
+    fn has_subscriber(&self, space: Space, subject: &str) -> bool {
         let mut found = Vec::new();
-        self.table.matching(Space::System, subject.as_bytes(), &mut found);
+        self.table.matching(space, subject.as_bytes(), &mut found);
         self.events.server.is_some() && !found.is_empty()
     }
 
     fn emit(&mut self, subject: &str, event: impl FnOnce(&mut Self) -> Value) {
-        if self.has_subscriber(subject) {
-            let (to, payload) = (subject.as_bytes(), event(self).to_string());
-            let message =
-                Message { subject: to, payload: payload.as_bytes(), ..Message::default() };
-            // A slow operator must not pause the client that the event is about.
-            let pressure = take(&mut self.congestion.pressure);
-            let (space, audience) = (Space::System, Audience::Clients);
-            let (origin, event) = (Origin::Node(None), &Routed { space, to, audience, message });
-            self.forward(origin, event);
-            imports::cross(self, Requester::server(origin, event), event);
-            self.congestion.pressure = pressure;
-        }
+        emit_in(self, Space::System, subject, event);
     }
 
     pub(super) fn advisory(&mut self, kind: &str, mut fields: Value) -> Value {
@@ -123,7 +150,7 @@ impl Router {
 
     /// Whether a heartbeat would have a subscriber.
     pub fn wants_heartbeat(&self) -> bool {
-        self.has_subscriber(&self.server_subject("STATSZ"))
+        self.has_subscriber(Space::System, &self.server_subject("STATSZ"))
     }
 
     /// Publishes the server's statistics.
@@ -160,7 +187,11 @@ impl Router {
     fn client_info(&self, connection: &Connection) -> Option<Value> {
         let client = connection.client()?;
         let claimed = client.connect.nkey.as_ref().or(client.connect.user.as_ref());
+        let labels = client.user().and_then(|user| user.labels.as_deref());
         Some(without_empty(json!({
+            "issuer_key": labels.map(|labels| &labels.issuer_key),
+            "name_tag": labels.map(|labels| &labels.account_name),
+            "tags": labels.map(|labels| &labels.tags).filter(|tags| !tags.is_empty()),
             "start": GoTime::from_time(connection.started), "id": connection.number,
             "stop": connection.closed().map(|_| GoTime::from_time(self.now)),
             "host": client.address.map(|address| address.ip().to_canonical().to_string()),
@@ -175,8 +206,9 @@ impl Router {
     pub(crate) fn report_login(&mut self, id: ConnectionId) {
         let client = self.client_mut(id);
         let space = client.space;
-        if !std::mem::replace(&mut client.has_joined, true) {
+        if !client.is_internal() && !std::mem::replace(&mut client.has_joined, true) {
             self.accounts.usage_mut(space).clients += 1;
+            seats::announce(self, space);
             self.emit(&format!("$SYS.ACCOUNT.{}.CONNECT", self.token(space)), |it| {
                 let client = it.client_info(&it.connections[id.0]);
                 it.advisory("client_connect", json!({ "client": client }))
@@ -187,7 +219,11 @@ impl Router {
 
     /// Reports and remembers a connection that has been removed.
     pub(crate) fn report_end(&mut self, ended: &Connection) {
-        let Some(client) = ended.client().filter(|_| self.events.server.is_some()) else { return };
+        let Some(client) =
+            ended.client().filter(|client| self.events.server.is_some() && !client.is_internal())
+        else {
+            return;
+        };
         let event = |it: &mut Self| {
             let fields = json!({
                 "client": it.client_info(ended), "reason": reason(ended),

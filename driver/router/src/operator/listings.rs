@@ -68,7 +68,8 @@ impl Listing<'_> {
         let is_shown = |Listed { connection, .. }: &Listed<'_>| {
             let Some(client) = connection.client().filter(|_| !wants_mqtt) else { return false };
             // A client has no account before its login.
-            scope.is_none_or(|space| client.user().is_some() && client.space == space)
+            !client.is_internal()
+                && scope.is_none_or(|space| client.user().is_some() && client.space == space)
                 && cid.is_none_or(|cid| cid == connection.number)
                 && user.is_none_or(|name| client.user().is_some_and(|user| user.name == name))
                 && subject.is_none_or(|subject| {

@@ -9,12 +9,13 @@ use jetwake::Time;
 use serde_json::{Value, json};
 
 use super::is_ticket;
+use super::pages::without_empty;
 use crate::accounts::Space;
 use crate::connection::Peer;
 use crate::forward::Origin;
 use crate::frame::{Audience, Frame, Routed};
 use crate::protocol::Message;
-use crate::{ConnectionId, Role, Router, Rules};
+use crate::{ConnectionId, Role, Router, Rules, imports};
 
 /// Maximum requests of one account that wait for the driver. Further ones get no response.
 const MAX_REQUESTS: usize = 64;
@@ -82,6 +83,27 @@ fn may_exist(router: &Router, target: &str) -> bool {
     ["PING", &router.identity.id].contains(&target) || router.routes.values().any(may_have_id)
 }
 
+/// Whether the servers answer an operator's request with these tokens after `$SYS.REQ`.
+fn is_for_operators(router: &Router, tokens: &[&str]) -> bool {
+    match tokens {
+        ["SERVER", target, ..] => may_exist(router, target),
+        ["ACCOUNT", _, page] => ACCOUNT_PAGES.contains(page),
+        _ => false,
+    }
+}
+
+/// Takes a request that has entered the system account through an import, if the servers answer it.
+pub(crate) fn take_imported_request(router: &mut Router, request: &Message<'_>) -> bool {
+    let subject = str::from_utf8(request.subject).unwrap_or_default();
+    let tokens: Vec<_> = subject.strip_prefix("$SYS.REQ.").unwrap_or_default().split('.').collect();
+    let is_taken = !request.reply.is_empty() && is_for_operators(router, &tokens);
+    if is_taken && !router.traces.is_dry_run() {
+        router.queue_request(Space::System, request);
+        router.broadcast(&Frame::Request(Space::System, *request));
+    }
+    is_taken
+}
+
 impl Router {
     /// Takes a client's request if the servers answer it for this role.
     pub(crate) fn take_request(
@@ -95,12 +117,7 @@ impl Router {
         let subject = match subject.split('.').skip(2).collect::<Vec<_>>()[..] {
             ["USER", "INFO"] => None,
             ["ACCOUNT", "PING", "CONNZ"] => Some(format!("{OWN}CONNZ")),
-            ["SERVER", target, ..] if is_operator && may_exist(self, target) => {
-                Some(subject.into())
-            }
-            ["ACCOUNT", _, page] if is_operator && ACCOUNT_PAGES.contains(&page) => {
-                Some(subject.into())
-            }
+            ref tokens if is_operator && is_for_operators(self, tokens) => Some(subject.into()),
             ["SERVER", "PING", page @ "CONNZ"] | ["ACCOUNT", "PING", page @ "STATZ"] => {
                 Some(format!("{OWN}{page}"))
             }
@@ -124,10 +141,19 @@ impl Router {
     fn user_info(&self, id: ConnectionId) -> Option<Value> {
         let client = self.connections[id.0].client()?;
         let (user, account) = (client.user()?, self.accounts.public_name(client.space));
-        let rules = |it: &Rules| {
-            (*it != Rules::default()).then(|| json!({ "allow": it.allow, "deny": it.deny }))
+        let rules = |rules: &Rules| {
+            let deny = Some(&rules.deny).filter(|deny| !deny.is_empty());
+            without_empty(json!({ "allow": rules.allow, "deny": deny }))
         };
         let mut info = json!({ "user": user.name, "account": account, "account_name": account });
+        if let Some(labels) = &user.labels {
+            info["account_name"] = json!(labels.account_name);
+            info["user_name"] = json!(labels.name);
+        }
+        if let Some(expires) = user.expires {
+            info["expires"] =
+                json!(i64::try_from(expires.since(self.now).as_nanos()).unwrap_or(i64::MAX));
+        }
         if user.permissions != Default::default() {
             let responses = user.permissions.responses;
             info["permissions"] = json!({
@@ -194,8 +220,9 @@ impl Router {
             Some(Some(&route)) => self.write_frame(route, &Frame::Response(message)),
             Some(None) => {}
             None => {
-                let audience = Audience::Clients;
-                self.forward(Origin::Node(None), &Routed { space, to, audience, message });
+                let response = Routed { space, to, audience: Audience::Clients, message };
+                self.forward(Origin::Node(None), &response);
+                imports::redeem(self, Origin::Node(None), &response);
             }
         }
         self.sweep();

@@ -9,15 +9,26 @@ use super::{Grant, SharingKind};
 /// The positions of each account's imports of one kind.
 type Importers<'a> = SortedMap<(SharingKind, &'a str), Vec<usize>>;
 
-/// The first import on a cycle, if there is one. An account that imports from itself forms none.
-pub(super) fn find(grants: &[Arc<Grant>]) -> Option<&Grant> {
+/// The positions, in order, of imports without which no cycle remains. An account that imports from itself
+/// forms none.
+pub(super) fn find(grants: &[Arc<Grant>]) -> Vec<usize> {
     let mut importers = Importers::new();
-    let foreign = grants.iter().enumerate().filter(|(_, grant)| grant.importer != grant.exporter);
-    for (position, grant) in foreign {
-        importers.entry((grant.kind, &grant.importer)).or_default().push(position);
+    let foreign = (0..grants.len()).filter(|at| grants[*at].importer != grants[*at].exporter);
+    for position in foreign.clone() {
+        importers
+            .entry((grants[position].kind, &grants[position].importer))
+            .or_default()
+            .push(position);
     }
-    let first = importers.values().flatten().find(|start| returns(grants, &importers, **start))?;
-    Some(&grants[*first])
+    let mut cyclic = Vec::new();
+    for position in foreign {
+        if returns(grants, &importers, position) {
+            cyclic.push(position);
+            let Grant { kind, importer, .. } = &*grants[position];
+            importers.entry((*kind, importer)).or_default().retain(|other| *other != position);
+        }
+    }
+    cyclic
 }
 
 /// Follows the subjects of an import through the imports of its exporter, and so on.

@@ -10,7 +10,7 @@ use super::{At, Mesh, NOW, message};
 use crate::SharingKind::{Service, Stream};
 use crate::{
     AccountSubjects, Destination, Export, Import, Limits, Mapping, ResponseType, Sharing,
-    SharingKind, User,
+    SharingKind, Tenancy, User,
 };
 
 const NEXT: &str = "$JS.API.CONSUMER.MSG.NEXT.S.C";
@@ -274,6 +274,51 @@ fn a_pull_consumer_sees_the_importers_client_slow_down_and_go() {
         mesh.say(reader, "UNSUB 1|");
         assert_eq!(mesh.node_news(0, "A"), [format!("fast {inbox}"), format!("-{inbox}")]);
     }
+}
+
+#[test]
+fn a_consumer_sees_no_reader_for_a_pull_whose_client_has_none() {
+    let mut chained = Subjects::api();
+    chained.link(Service, ["B", "a.>"], ["CORE", "b.>"]).response_type = ResponseType::Stream;
+    let mut with_acks = Subjects::api();
+    with_acks.link(Service, ["A", "$JS.ACK.>"], ["B", "$JS.ACK.>"]);
+    for (subjects, account, pull) in [
+        (&Subjects::api(), "B", "PUB a.CONSUMER.MSG.NEXT.S.C in 0||"),
+        (&chained, "CORE", "PUB b.CONSUMER.MSG.NEXT.S.C in 0||"),
+        (&with_acks, "B", "PUB $JS.ACK.S.C.1.1.1.1.0 in 4|+NXT|"),
+    ] {
+        let mut mesh = Mesh::sharing(subjects);
+        for subject in [NEXT, "$JS.ACK.S.C.>"] {
+            mesh.node_listens(0, "A", subject);
+        }
+        let has_reader = |mesh: &Mesh, inbox: &[u8]| {
+            let (router, mut found) = (&mesh.routers[0], Vec::new());
+            router.table.matching(router.accounts.configured("A").unwrap(), inbox, &mut found);
+            found.iter().any(|entry| router.table.entries[*entry].has_clients())
+        };
+        let reader = mesh.member(1, account, &format!("{pull}SUB in 1|{pull}"));
+        let [unheard, heard] = &mesh.node_requests(0, "A")[..] else { panic!("two pulls") };
+        assert!(!has_reader(&mesh, &unheard.reply) && has_reader(&mesh, &heard.reply), "{pull}");
+        mesh.say(reader, "UNSUB 1|");
+        assert!(!has_reader(&mesh, &heard.reply), "{pull}");
+    }
+}
+
+#[test]
+fn a_removed_account_gets_no_response_when_it_returns() {
+    let mut mesh = Mesh::sharing(&Subjects::one(Service, "q", "q"));
+    let service = mesh.member(0, "A", "SUB q 1|");
+    mesh.member(1, "B", "SUB in 1|PUB q in 0||");
+    let reply = mesh.reply_of(service);
+    let identity = mesh.routers[1].identity().clone();
+    let without = identity.accounts.iter().filter(|name| *name != "B").cloned().collect();
+    for accounts in [without, identity.accounts] {
+        Tenancy(&mut mesh.routers[1])
+            .set_accounts(accounts, identity.accounts_without_jetstream.clone());
+    }
+    let new = mesh.member(1, "B", "SUB in 1|");
+    mesh.say(service, &format!("PUB {reply} 1|x|"));
+    assert_eq!(mesh.read(new), "");
 }
 
 #[test]

@@ -4,60 +4,63 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jetwake_auth::{CalloutSettings, ServerDescription};
-use jetwake_router::{Role, User};
 use ring::digest::{SHA256, digest};
 
-use crate::config::{Config, Credentials, GLOBAL, Login};
+use crate::config::{Config, Credentials, Login};
 
 /// A digest of the settings on which the service's decisions may depend.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Premises(Box<[u8]>);
 
-pub(crate) struct Terms {
-    pub(crate) settings: CalloutSettings,
-    /// The time within which the service must respond.
+/// This server's part in the requests of any callout.
+pub(crate) struct Asker {
+    /// The time within which a service must respond.
     pub(super) timeout: Duration,
     pub(super) server: ServerDescription,
-    pub(super) premises: Premises,
-    accounts: BTreeSet<String>,
-    system_account: String,
 }
 
-impl Terms {
-    pub(crate) fn new(config: &Config) -> Option<Self> {
-        let callout = config.auth_callout.as_ref()?;
+/// The callout of a configuration.
+pub(crate) struct Terms {
+    pub(crate) settings: CalloutSettings,
+    pub(crate) premises: Premises,
+    /// The accounts in which its service may place users.
+    pub(crate) accounts: BTreeSet<String>,
+}
+
+fn tags(config: &Config) -> &[String] {
+    let jetstream = config.jetstream.as_ref().or(config.idle_jetstream.as_ref());
+    jetstream.map_or(&[], |jetstream| &jetstream.tags)
+}
+
+impl Asker {
+    pub(crate) fn new(config: &Config) -> Self {
         // Upstream: `getDefaultAuthTimeout`.
         let with_tls = config.tls.as_ref().map(|tls| tls.timeout + Duration::from_secs(1));
-        let jetstream = config.jetstream.as_ref().or(config.idle_jetstream.as_ref());
+        let timeout = with_tls.filter(|_| !config.has_auth_timeout);
         let has_cluster = config.is_clustered() || config.cluster.name.is_some();
         let server = ServerDescription {
             name: config.server_name.clone(),
             host: config.host.clone(),
             cluster: if has_cluster { config.cluster_name().into() } else { String::new() },
-            tags: jetstream.map(|jetstream| jetstream.tags.clone()).unwrap_or_default(),
+            tags: tags(config).into(),
         };
-        Some(Self {
-            settings: callout.settings.clone(),
-            timeout: callout.timeout.or(with_tls).unwrap_or(config.limits.auth_timeout),
-            premises: Premises::of(config, &server.tags),
-            server,
-            accounts: config.callout_accounts().into_iter().map(String::from).collect(),
-            system_account: config.system_account_name().into(),
-        })
+        Self { timeout: timeout.unwrap_or(config.limits.auth_timeout), server }
     }
+}
 
-    /// A user without a name or restrictions, if the account exists.
-    pub(super) fn user_of(&self, account: &str) -> Option<User> {
-        let mut user = User::default();
-        user.role = if account == self.system_account { Role::System } else { Role::Application };
-        user.account = if account == GLOBAL { String::new() } else { account.into() };
-        self.accounts.contains(account).then_some(user)
+impl Terms {
+    pub(crate) fn new(config: &Config) -> Option<Self> {
+        Some(Self {
+            settings: config.auth_callout.clone()?,
+            premises: Premises::of(config),
+            accounts: config.callout_accounts().into_iter().map(String::from).collect(),
+        })
     }
 }
 
 impl Premises {
     /// Permissions and the order of users do not count. Upstream: `calloutInputsChanged` in `reload.go`.
-    fn of(config: &Config, tags: &[String]) -> Self {
+    fn of(config: &Config) -> Self {
         let describe = |Login { credentials, account, allowed_connection_types, .. }: &Login| {
             let secret = match credentials {
                 Credentials::Token(secret) | Credentials::Password { password: secret, .. } => {
@@ -69,7 +72,8 @@ impl Premises {
         };
         let logins: BTreeSet<_> = config.logins.iter().map(describe).collect();
         let tls = config.tls.as_ref().map(|tls| (tls.verifies(), tls.verify_and_map));
-        let text = format!("{:?}", (logins, tags, &config.no_auth_user, tls.unwrap_or_default()));
+        let text =
+            format!("{:?}", (logins, tags(config), &config.no_auth_user, tls.unwrap_or_default()));
         Self(digest(&SHA256, text.as_bytes()).as_ref().into())
     }
 }

@@ -4,6 +4,20 @@ use jetwake_tokio::settings::Account;
 
 use super::Result;
 use super::values::Setting;
+use crate::config::access::ClientLimits;
+
+/// The limits on an account's clients. As in nats-server, only a negative number is no limit.
+pub(super) fn client_limits(setting: &Setting<'_>) -> Result<ClientLimits> {
+    let mut block = setting.block()?;
+    let limits = ClientLimits {
+        connections: block.get("max_connections max_conn", Setting::number)?.flatten(),
+        subscriptions: block.get("max_subscriptions max_subs", Setting::number)?.flatten(),
+        payload: block.get("max_payload max_pay", Setting::number)?.flatten(),
+    };
+    block.ignore("max_leafnodes max_leafs");
+    block.finish();
+    Ok(limits)
+}
 
 /// The limits of an account's JetStream, unless it is disabled.
 pub(super) fn account_jetstream(setting: &Setting<'_>) -> Result<Option<Account>> {

@@ -1,25 +1,17 @@
 //! The key `authorization.auth_callout`. Upstream: `parseAuthCallout` in `opts.go`.
 
-use std::time::Duration;
-
 use jetwake_auth::{CalloutSettings, KeyKind, PublicKey};
 
 use super::Result;
 use super::tls::texts;
 use super::values::{Block, Setting};
-use crate::config::callout::{ACCOUNT, ALLOWED_ACCOUNTS, AUTH_CALLOUT, AUTH_USERS, AuthCallout};
+use crate::config::callout::{ACCOUNT, ALLOWED_ACCOUNTS, AUTH_CALLOUT, AUTH_USERS};
 use crate::config::{Config, GLOBAL};
 
-/// Reads the callout of an `authorization` block that has this `timeout`.
-pub(super) fn read(
-    authorization: &mut Block<'_>,
-    timeout: Option<Duration>,
-    config: &mut Config,
-) -> Result<()> {
+/// Reads the callout of an `authorization` block.
+pub(super) fn read(authorization: &mut Block<'_>, config: &mut Config) -> Result<()> {
     let settings = authorization.get("auth_callout auth_hook", |block| settings(block, config))?;
-    if let Some(settings) = settings {
-        config.auth_callout = Some(AuthCallout { settings, timeout });
-    }
+    config.auth_callout = settings.or(config.auth_callout.take());
     Ok(())
 }
 

@@ -1,9 +1,10 @@
 //! The keys `exports`, `imports` and `mappings` of an account. Upstream: `opts.go`.
 
-use jetwake::ids::PeerId;
+use jetwake_auth::AccountHashes;
 use jetwake_router::{Destination, Export, Import, Mapping, ResponseType, SharingKind};
 
 use super::Result;
+use super::tls::timeout;
 use super::values::{Block, Setting};
 use crate::config::Config;
 use crate::config::sharing::place;
@@ -11,34 +12,9 @@ use crate::config::sharing::place;
 const ONLY_SERVICES: &str = "only a service has this key";
 const ONLY_STREAMS: &str = "only a stream has this key";
 
-/// The accounts whose hashes a subject may name.
-#[derive(Clone, Copy)]
-struct Names<'a> {
-    own: &'a str,
-    exporter: Option<&'a str>,
-}
-
-impl Names<'_> {
-    /// Reads a subject, and replaces the functions `account-hash` and `account-hash-import`.
-    fn subject(self, setting: &Setting<'_>) -> Result<String> {
-        self.expand(&setting.text()?).map_err(|why| setting.error(why))
-    }
-
-    fn expand(self, subject: &str) -> std::result::Result<String, String> {
-        let expand = |token: &str| {
-            let name = match &*token.split_whitespace().collect::<String>().to_lowercase() {
-                "{{account-hash()}}" => Some(self.own),
-                "{{account-hash-import()}}" => self.exporter,
-                other if other.starts_with("{{account-hash") => None,
-                _ => return Ok(token.into()),
-            };
-            let hash = name.map(|name| PeerId::from_name(name).to_string());
-            hash.ok_or_else(|| format!("the function {token:?} is not available here"))
-        };
-        let tokens: std::result::Result<Vec<String>, String> =
-            subject.split('.').map(expand).collect();
-        Ok(tokens?.join("."))
-    }
+/// Reads a subject, which may name the hashes of accounts.
+fn read_subject(setting: &Setting<'_>, names: AccountHashes<'_>) -> Result<String> {
+    names.expand(&setting.text()?).map_err(|why| setting.error(why))
 }
 
 /// Reads the exports and imports in the block of an account.
@@ -47,7 +23,7 @@ pub(super) fn exports_and_imports(
     block: &mut Block<'_>,
     config: &mut Config,
 ) -> Result<()> {
-    let names = Names { own: name, exporter: None };
+    let names = AccountHashes { own: name, exporter: None };
     let subjects = config.subjects.entry(name.into()).or_default();
     for item in block.take("exports")?.iter().flat_map(Setting::items) {
         item.note(&mut config.places, place(name, "exports", subjects.exports.len()));
@@ -63,7 +39,7 @@ pub(super) fn exports_and_imports(
 /// Reads the mappings in the block of an account, or at the top for the global one.
 pub(super) fn mappings(name: &str, block: &mut Block<'_>, config: &mut Config) -> Result<()> {
     let Some(block) = block.get("mappings maps", Setting::block)? else { return Ok(()) };
-    let names = Names { own: name, exporter: None };
+    let names = AccountHashes { own: name, exporter: None };
     let mappings = &mut config.subjects.entry(name.into()).or_default().mappings;
     for (source, setting) in block.rest() {
         setting.note(&mut config.places, place(name, "mappings", mappings.len()));
@@ -94,10 +70,10 @@ fn take_if<'a>(
     }
 }
 
-fn export(setting: &Setting<'_>, names: Names<'_>) -> Result<Export> {
+fn export(setting: &Setting<'_>, names: AccountHashes<'_>) -> Result<Export> {
     let mut block = setting.block()?;
     let (kind, subject) = kind(setting, &mut block)?;
-    let mut export = Export::new(kind, names.subject(&subject)?);
+    let mut export = Export::new(kind, read_subject(&subject, names)?);
     if let Some(list) = block.take("accounts")? {
         let accounts = list.items().iter().map(Setting::text).collect::<Result<Vec<_>>>()?;
         if accounts.is_empty() {
@@ -122,8 +98,7 @@ fn export(setting: &Setting<'_>, names: Names<'_>) -> Result<Export> {
     if let Some(setting) =
         of_service("response_threshold threshold response_max_time response_time")?
     {
-        let threshold = Some(setting.duration()?).filter(|threshold| !threshold.is_zero());
-        export.response_threshold = threshold.unwrap_or(export.response_threshold);
+        export.response_threshold = timeout(&setting)?.unwrap_or(export.response_threshold);
     }
     if let Some(setting) = of_service("allow_trace")? {
         export.allow_trace = setting.boolean()?;
@@ -137,7 +112,7 @@ fn export(setting: &Setting<'_>, names: Names<'_>) -> Result<Export> {
     Ok(export)
 }
 
-fn import(setting: &Setting<'_>, names: Names<'_>) -> Result<Import> {
+fn import(setting: &Setting<'_>, names: AccountHashes<'_>) -> Result<Import> {
     let mut block = setting.block()?;
     let (kind, origin) = kind(setting, &mut block)?;
     let mut inner = origin.block()?;
@@ -146,9 +121,9 @@ fn import(setting: &Setting<'_>, names: Names<'_>) -> Result<Import> {
     };
     inner.finish();
     let account = account.text()?;
-    let names = Names { exporter: Some(&account), ..names };
-    let mut import = Import::new(kind, &account, names.subject(&subject)?);
-    let mut text = |key| block.take(key)?.map(|setting| names.subject(&setting)).transpose();
+    let names = AccountHashes { exporter: Some(&account), ..names };
+    let mut import = Import::new(kind, &account, read_subject(&subject, names)?);
+    let mut text = |key| block.take(key)?.map(|setting| read_subject(&setting, names)).transpose();
     let (to, prefix) = (text("to")?, text("prefix")?);
     // As in nats-server, a service ignores a prefix.
     import.to = match prefix.filter(|prefix| !prefix.is_empty() && kind == SharingKind::Stream) {
@@ -171,11 +146,11 @@ fn import(setting: &Setting<'_>, names: Names<'_>) -> Result<Import> {
     Ok(import)
 }
 
-fn mapping(source: &str, setting: &Setting<'_>, names: Names<'_>) -> Result<Mapping> {
+fn mapping(source: &str, setting: &Setting<'_>, names: AccountHashes<'_>) -> Result<Mapping> {
     let mut mapping = Mapping::default();
     mapping.source = names.expand(source).map_err(|why| setting.error(why))?;
     if setting.text().is_ok() {
-        mapping.destinations.push(Destination::new(names.subject(setting)?));
+        mapping.destinations.push(Destination::new(read_subject(setting, names)?));
         return Ok(mapping);
     }
     for item in setting.items() {
@@ -185,7 +160,7 @@ fn mapping(source: &str, setting: &Setting<'_>, names: Names<'_>) -> Result<Mapp
         else {
             return Err(item.error("expected a destination and a weight"));
         };
-        let mut destination = Destination::new(names.subject(&subject)?);
+        let mut destination = Destination::new(read_subject(&subject, names)?);
         let percent =
             weight.text()?.trim_end_matches('%').parse().ok().filter(|percent| *percent <= 100);
         destination.weight = percent.ok_or_else(|| weight.error("expected 0 to 100 percent"))?;

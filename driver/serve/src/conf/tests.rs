@@ -99,7 +99,7 @@ fn errors_name_the_line_and_the_key_but_no_secret() {
         ),
         (
             "accounts { $SYS { exports: [{ service: '>' }] }, A { imports: [{ service: { account: '$SYS', subject: '>' } }] } }",
-            "does not answer the system account's requests",
+            "does not answer the system account's JetStream requests",
         ),
         (
             "mappings { a: b\n'c.*': '{{wildcard(2)}}' }",
@@ -234,7 +234,7 @@ fn only_a_key_that_guards_nothing_may_have_no_effect() {
         ("max_sub_tokens: 4", "does not support"),
         ("ocsp: true", "does not support"),
         ("leafnodes { port: 7422 }", "does not support"),
-        ("accounts { A { limits { max_conn: 1 } } }", "does not support"),
+        ("accounts { A { limits { max_con: 1 } } }", "does not support"),
         ("jetstream { tpm { keys_file: k } }", "does not support"),
     ] {
         let error = read_with_nats_defaults(text).expect_err(text);

@@ -8,10 +8,10 @@ use jetwake::subject::is_valid_filter;
 use jetwake_router::{Permissions, Role, Rules};
 use jetwake_tokio::settings::Account;
 
-use super::account::account_jetstream;
+use super::account::{account_jetstream, client_limits};
 use super::tls::{refuse_if_on, timeout};
 use super::values::{Block, Setting};
-use super::{callout, sharing};
+use super::{callout, operator, sharing};
 use crate::config::access::ConnectionType;
 use crate::config::{ACCOUNT_NAME, Config, Credentials, GLOBAL, Login};
 use crate::error::ServeError;
@@ -29,7 +29,8 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
         let mut block = setting.block()?;
         let auth_timeout = block.get("timeout", timeout)?.flatten();
         config.limits.auth_timeout = auth_timeout.unwrap_or(config.limits.auth_timeout);
-        callout::read(&mut block, auth_timeout, config)?;
+        config.has_auth_timeout |= auth_timeout.is_some();
+        callout::read(&mut block, config)?;
         let token = block.get("token", Setting::text)?.map(Credentials::Token);
         let single: Vec<_> = token.into_iter().chain(credentials(setting, &mut block)?).collect();
         let permissions = block.get(DEFAULT_PERMISSIONS, permissions)?.unwrap_or_default();
@@ -50,6 +51,9 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
         block.finish();
     }
     sharing::mappings(GLOBAL, top, config)?;
+    if operator::read(top, config)? {
+        return Ok(());
+    }
     let system = top.take("system_account system")?;
     let system_name = system.as_ref().map_or(Ok("$SYS".into()), Setting::text)?;
     let (mut has_system, mut names) = (false, BTreeSet::new());
@@ -89,7 +93,9 @@ fn account(name: &str, role: Role, setting: &Setting<'_>, config: &mut Config) -
     let mut block = setting.block()?;
     // It identifies the account only to imports and auth callout.
     block.ignore("nkey");
-    block.allow_unused("limits");
+    if let Some(limits) = block.get("limits", client_limits)? {
+        config.client_limits.insert(name.into(), limits);
+    }
     sharing::exports_and_imports(name, &mut block, config)?;
     sharing::mappings(name, &mut block, config)?;
     let is_named = role == Role::Application && name != GLOBAL;

@@ -22,6 +22,7 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
         ("user_cookie", &mut own.user_cookie),
         ("pass_cookie", &mut own.pass_cookie),
         ("token_cookie", &mut own.token_cookie),
+        ("jwt_cookie", &mut own.jwt_cookie),
     ];
     for (name, target) in names {
         *target = block.get(name, Setting::text)?.filter(|it| !it.is_empty());
@@ -39,7 +40,9 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
         }
     }
     block.ignore("compression compress");
-    block.allow_unused("jwt_cookie");
+    if own.jwt_cookie.is_some() && config.operator.is_none() {
+        return Err(setting.error("jwt_cookie: expected an operator too"));
+    }
     let is_plain = block.get("no_tls", Setting::boolean)?.unwrap_or(false);
     block.finish();
     if number.is_some() && own.tls.is_none() && !is_plain {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use jetwake_router::{Permissions, Role};
+use jetwake_router::{Permissions, Role, User};
 
 use super::Config;
 
@@ -26,6 +26,24 @@ pub struct Login {
 impl Login {
     pub(crate) fn allows(&self, kind: ConnectionType) -> bool {
         self.allowed_connection_types.as_ref().is_none_or(|all| all.contains(&kind))
+    }
+}
+
+/// The limits on the clients of a configured account.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ClientLimits {
+    /// In the whole cluster.
+    pub(crate) connections: Option<usize>,
+    /// These two apply to each connection.
+    pub(crate) subscriptions: Option<usize>,
+    pub(crate) payload: Option<usize>,
+}
+
+impl ClientLimits {
+    /// Lowers a user's limits to these.
+    pub(crate) fn impose(self, user: &mut User) {
+        user.max_subscriptions = user.max_subscriptions.into_iter().chain(self.subscriptions).min();
+        user.max_payload = user.max_payload.into_iter().chain(self.payload).min();
     }
 }
 

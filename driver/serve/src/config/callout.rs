@@ -1,9 +1,6 @@
 //! The settings of auth callout, and their checks against the rest of a configuration.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
-
-use jetwake_auth::CalloutSettings;
 
 use super::{Config, GLOBAL};
 use crate::error::ServeError;
@@ -14,18 +11,7 @@ pub(crate) const ACCOUNT: &str = "authorization.auth_callout.account";
 pub(crate) const AUTH_USERS: &str = "authorization.auth_callout.auth_users";
 pub(crate) const ALLOWED_ACCOUNTS: &str = "authorization.auth_callout.allowed_accounts";
 
-#[derive(Clone, Debug)]
-pub(crate) struct AuthCallout {
-    pub(crate) settings: CalloutSettings,
-    /// The `timeout` of `authorization`, if the file has one.
-    pub(crate) timeout: Option<Duration>,
-}
-
 impl Config {
-    pub(crate) fn callout_settings(&self) -> Option<&CalloutSettings> {
-        self.auth_callout.as_ref().map(|callout| &callout.settings)
-    }
-
     /// The accounts into which a callout service may put users. There are none without a callout.
     pub(crate) fn callout_accounts(&self) -> BTreeSet<&str> {
         if self.auth_callout.is_none() {
@@ -36,7 +22,7 @@ impl Config {
     }
 
     pub(super) fn check_callout(&self) -> Result<(), ServeError> {
-        let Some(settings) = self.callout_settings() else { return Ok(()) };
+        let Some(settings) = &self.auth_callout else { return Ok(()) };
         let accounts = self.callout_accounts();
         let allowed = settings.allowed_accounts.iter().map(|name| (ALLOWED_ACCOUNTS, name));
         for (key, name) in [(ACCOUNT, &settings.account)].into_iter().chain(allowed) {
@@ -49,7 +35,7 @@ impl Config {
 
     /// Names the `auth_users` that no login has. That is no fault: the service may use another server.
     pub(super) fn callout_warnings(&self) -> Vec<String> {
-        let Some(settings) = self.callout_settings() else { return Vec::new() };
+        let Some(settings) = &self.auth_callout else { return Vec::new() };
         let of_websocket = self.websocket.iter().flat_map(|websocket| &websocket.credentials);
         let credentials = self.logins.iter().map(|login| &login.credentials).chain(of_websocket);
         let names: BTreeSet<_> = credentials.map(|credentials| credentials.name()).collect();

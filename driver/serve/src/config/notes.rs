@@ -44,7 +44,7 @@ impl Config {
     /// Names the way to a rescue, if no client may ask a cluster for one.
     fn way_to_operate(&self) -> Option<String> {
         let has_operator = self.logins.iter().any(|it| it.role != Role::Application)
-            || self.auth_callout.is_some()
+            || self.has_unlisted_users()
             || self.logins.is_empty() && !self.reserves_operations();
         (self.is_clustered() && self.jetstream.is_some() && !has_operator).then(|| {
             format!(
@@ -102,6 +102,11 @@ impl Config {
             && self.logins.iter().enumerate().any(is_outside_accounts)
         {
             doors.push("the users of `authorization` have JetStream without an account's limits, where nats-server gives them none: move them into `accounts`".into());
+        }
+        if self.operator.is_some() && !self.logins.is_empty() {
+            doors.push(
+                "a user or token has no effect beside an operator: every client needs a JWT".into(),
+            );
         }
         doors.extend(self.route_warnings());
         doors

@@ -1,21 +1,43 @@
 //! Checks the exports, imports and mappings of all accounts together.
 
 use jetwake::subject::collide;
-use jetwake_router::{Import, Sharing, SharingError, SharingKind};
+use jetwake_router::{Import, Router, Sharing, SharingError, SharingKind, Tenancy};
 
 use super::{Config, GLOBAL};
 use crate::error::ServeError;
 
-/// The requests that the server itself answers in the system account.
-const SYSTEM_SERVICES: [&str; 2] = ["$SYS.REQ.>", "$JS.API.>"];
+/// The system account's part of JetStream's API, which only its own users may use.
+const SYSTEM_API: &[u8] = b"$JS.API.>";
 
 /// The key in [`Config::places`] of an item in one of an account's lists.
 pub(crate) fn place(account: &str, list: &str, position: usize) -> String {
     format!("accounts.{account}.{list}[{position}]")
 }
 
+/// What the configured accounts mean for the router, beyond their names.
+pub(crate) struct AccountRules {
+    sharing: Sharing,
+    connection_limits: Vec<(String, usize)>,
+}
+
+impl AccountRules {
+    pub(crate) fn apply(&self, router: &mut Router) {
+        self.sharing.apply(router);
+        let limits = self.connection_limits.iter().map(|(name, most)| (&**name, *most));
+        Tenancy(router).limit_connections(limits);
+    }
+}
+
 impl Config {
-    pub(crate) fn sharing(&self) -> Result<Sharing, ServeError> {
+    /// Returns `None` in operator mode, where the accounts' JWTs have the rules.
+    pub(crate) fn account_rules(&self) -> Result<Option<AccountRules>, ServeError> {
+        let limits = self.client_limits.iter();
+        let limits = limits.filter_map(|(name, limits)| Some((name.clone(), limits.connections?)));
+        let rules = AccountRules { sharing: self.sharing()?, connection_limits: limits.collect() };
+        Ok(self.operator.is_none().then_some(rules))
+    }
+
+    pub(super) fn sharing(&self) -> Result<Sharing, ServeError> {
         let system = self.system_account_name();
         let mut accounts = self.subjects.clone();
         let of_logins =
@@ -26,14 +48,13 @@ impl Config {
             accounts.entry(name.into()).or_default();
         }
         let is_servers = |import: &Import| {
-            let collides = |filter: &&str| collide(filter.as_bytes(), import.subject.as_bytes());
             import.kind == SharingKind::Service
                 && import.account == system
-                && SYSTEM_SERVICES.iter().any(collides)
+                && collide(SYSTEM_API, import.subject.as_bytes())
         };
         for (name, subjects) in &accounts {
             if let Some(position) = subjects.imports.iter().position(is_servers) {
-                let why = "jetwake does not answer the system account's requests through an import";
+                let why = "jetwake does not answer the system account's JetStream requests through an import";
                 return Err(self.refuse(&place(name, "imports", position), why.into()));
             }
         }

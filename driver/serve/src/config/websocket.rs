@@ -37,6 +37,8 @@ pub struct WebSocket {
     pub pass_cookie: Option<String>,
     /// Likewise for the token.
     pub token_cookie: Option<String>,
+    /// The same for the JWT, in operator mode.
+    pub jwt_cookie: Option<String>,
     /// Further headers of the response to an upgrade.
     pub headers: BTreeMap<String, String>,
 }
@@ -59,6 +61,7 @@ impl Default for WebSocket {
             user_cookie: None,
             pass_cookie: None,
             token_cookie: None,
+            jwt_cookie: None,
             headers: BTreeMap::new(),
         }
     }
@@ -93,7 +96,7 @@ impl Config {
         };
         // A browser sends its cookies and its certificate for any page.
         let needs_no_secret = view.is_open()
-            || [&view.no_auth_user, &own.pass_cookie, &own.token_cookie]
+            || [&view.no_auth_user, &own.pass_cookie, &own.token_cookie, &own.jwt_cookie]
                 .iter()
                 .any(|it| it.is_some())
             || own.tls.as_ref().is_some_and(|tls| tls.verify_and_map);

@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use super::{Compiled, Server};
+use super::{Compiled, Server, publish_accounts};
 use crate::LOG;
 use crate::backend::{Backend, Reports};
 use crate::config::Config;
 use crate::error::ServeError;
 use crate::import::Importer;
 use crate::login::Gate;
+use crate::operator::Books;
 use crate::reload::{
-    check_same_identities, check_stays_closed, enabled, needing_restart, node_events,
+    account_events, check_same_identities, check_stays_closed, needing_restart, node_events,
     preventing_switch,
 };
 
@@ -40,9 +41,13 @@ impl Server {
         let mut current = self.current();
         let admitted = self.admit(&current, config)?;
         let (pending, config) = (self.needing_restart(config)?, &admitted);
-        let (gate, sharing) = (Gate::new(config)?, config.sharing()?);
+        let (gate, rules) = (Gate::new(config)?, config.account_rules()?);
+        // No push may come between this reading of the accounts and its effect.
+        let mut office =
+            self.shared.authority.as_ref().map(|authority| (authority, authority.office()));
+        let books = config.operator.as_ref().map(Books::open).transpose()?;
         let identity = self.shared.with(|state| state.router.identity().clone());
-        let (identity, limits) = self.addresses.describe(config, &gate, identity)?;
+        let (mut identity, limits) = self.addresses.describe(config, &gate, identity)?;
         // Other servers may still publish to a removed account, so it keeps its limits.
         let accounts =
             current.accounts.clone().into_iter().chain(config.accounts.clone()).collect();
@@ -54,21 +59,41 @@ impl Server {
                 reloader.reload(&node)?;
             }
             events = node_events(&current, &next, &node, &identity);
-            events.push(enabled(config.account_names().0));
+            if let Some(jetstream) = next.jetstream.as_ref().filter(|_| office.is_none()) {
+                let enabled = config.account_names().0;
+                events.extend(account_events(
+                    jetstream,
+                    &identity.accounts,
+                    &next.accounts,
+                    enabled,
+                ));
+            }
         }
-        for name in next.accounts.keys().filter(|it| !config.accounts.contains_key(*it)) {
+        let removed = next.accounts.keys().filter(|name| !config.accounts.contains_key(*name));
+        for name in removed.filter(|_| office.is_none()) {
             tracing::warn!(target: LOG, "account {name} has no JetStream any more: the mirrors, sources and schedules that this server leads for it wait");
         }
         if config.is_clustered() && current.cluster.tls.is_none() && config.cluster.tls.is_some() {
             tracing::warn!(target: LOG, "new routes use TLS; the open ones stay without it until one of their servers restarts");
         }
         *current = next;
+        // The clients are checked again below, and must then meet the new accounts.
+        if let Some(((authority, office), books)) = office.as_mut().zip(books) {
+            office.books = books;
+            office.roster.configure(config, &self.monitoring);
+            authority.publish(&self.shared, office);
+            let published = self.shared.with(|state| state.router.identity().clone());
+            identity.accounts = published.accounts;
+            identity.accounts_without_jetstream = published.accounts_without_jetstream;
+        }
         // The old users are freed after the router's lock.
         let _replaced = self.shared.with(|state| {
             state.settings.extend(events);
             let replaced = self.shared.gate.send_replace(Arc::new(gate));
             state.router.reconfigure(identity, limits);
-            sharing.apply(&mut state.router);
+            if let Some(rules) = &rules {
+                rules.apply(&mut state.router);
+            }
             replaced
         });
         self.monitoring.configure(config);
@@ -123,19 +148,32 @@ impl Server {
 
     async fn replace_backend(&mut self, mut config: Config) -> Result<(), ServeError> {
         let (importer, gate) = (Importer::prepare(&mut config, true)?, Gate::new(&config)?);
-        let sharing = config.sharing()?;
+        let rules = config.account_rules()?;
+        if let Some((authority, mode)) =
+            self.shared.authority.as_ref().zip(config.operator.as_ref())
+        {
+            let mut office = authority.office();
+            office.books = Books::open(mode)?;
+            office.roster.pause();
+        }
+        let served = self.shared.with(|state| state.router.identity().accounts.clone());
         self.backend.stop(&self.shared).await;
         let mut identity = self.shared.with(|state| state.router.identity().clone());
+        // An operator's accounts keep their clients until they are published again.
+        identity.accounts_without_jetstream.extend(served);
         (identity.jetstream, identity.domain) = (config.jetstream.is_some(), config.domain.clone());
         let (identity, limits) = self.addresses.describe(&config, &gate, identity)?;
         let _replaced = self.shared.with(|state| {
             let replaced = self.shared.gate.send_replace(Arc::new(gate));
             state.router.reconfigure(identity, limits);
-            sharing.apply(&mut state.router);
+            if let Some(rules) = &rules {
+                rules.apply(&mut state.router);
+            }
             replaced
         });
         self.monitoring.switch(&config);
         importer.attach(&self.shared);
+        publish_accounts(&self.shared, &config, &self.monitoring);
         let new = Backend::start(&self.shared, &config, &self.monitor, self.reports()?).await?;
         let previous = std::mem::replace(&mut self.backend, new);
         self.backend.open_routes(&self.shared, &self.connections, Some(previous));

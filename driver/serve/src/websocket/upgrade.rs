@@ -34,12 +34,15 @@ pub(crate) struct Cookies {
     user: Option<String>,
     pass: Option<String>,
     token: Option<String>,
+    jwt: Option<String>,
 }
 
 impl Cookies {
     /// Adds the credentials that a `CONNECT` lacks.
-    pub(crate) fn complete(&self, Connect { user, pass, auth_token, .. }: &mut Connect) {
-        for (field, cookie) in [(user, &self.user), (pass, &self.pass), (auth_token, &self.token)] {
+    pub(crate) fn complete(&self, Connect { user, pass, auth_token, jwt, .. }: &mut Connect) {
+        for (field, cookie) in
+            [(user, &self.user), (pass, &self.pass), (auth_token, &self.token), (jwt, &self.jwt)]
+        {
             *field = field.take().filter(|it| !it.is_empty()).or_else(|| cookie.clone());
         }
     }
@@ -153,11 +156,12 @@ impl Upgrade {
             let (_, value) = cookies.iter().rfind(|(it, _)| Some(*it) == name.as_deref())?;
             Some((*value).to_owned())
         };
-        let WebSocket { user_cookie, pass_cookie, token_cookie, .. } = &self.settings;
+        let WebSocket { user_cookie, pass_cookie, token_cookie, jwt_cookie, .. } = &self.settings;
         Ok(Cookies {
             user: cookie(user_cookie),
             pass: cookie(pass_cookie),
             token: cookie(token_cookie),
+            jwt: cookie(jwt_cookie),
         })
     }
 

@@ -79,6 +79,44 @@ async fn the_servers_own_client_takes_no_place_and_delays_no_lame_duck() {
     assert_eq!(servers.process_mut(0).exit_code(), Some(0));
 }
 
+#[tokio::test]
+async fn the_limits_of_an_account_apply_to_its_listed_and_delegated_users() {
+    let limits = "limits { max_connections: 2, max_subs: 1, max_payload: 2 }";
+    let accounts = ACCOUNTS
+        .replace("LAB {}", &format!("LAB {{ {limits}, users: [{{ user: lab, password: p }}] }}"));
+    let mut servers = Servers::new();
+    servers.start(0, &format!("{accounts}{}", authorization("allowed_accounts: [APP]")), &[]).await;
+    let mut service = Service::connect(&servers.address(0)).await;
+    let listed = async || apply(&servers, r#""user":"lab","pass":"p","#).await;
+    let mut clients = [listed().await, apply(&servers, ALICE).await];
+    service.admit(json!({ "aud": "LAB" })).await;
+    for client in &mut clients {
+        assert_eq!(client.line().await, "PONG");
+    }
+    assert_contains(listed().await.line().await, "maximum account active connections exceeded");
+    for client in &mut clients {
+        assert_eq!(ask(client, "SUB a 1|SUB b 2|").await, "-ERR 'maximum subscriptions exceeded'");
+        assert_eq!(ask(client, "PUB c 3|abc|").await, "-ERR 'Maximum Payload Violation'");
+    }
+}
+
+#[tokio::test]
+async fn the_services_account_learns_of_a_refusal() {
+    let (servers, mut service) = start("").await;
+    let mut neighbour = apply(&servers, r#""user":"service","pass":"p","#).await;
+    assert_eq!(neighbour.line().await, "PONG");
+    assert_eq!(ask(&mut neighbour, "SUB $SYS.ACCOUNT.CLIENT.AUTH.ERR 1|PING|").await, "PONG");
+    let mut client = apply(&servers, ALICE).await;
+    service.admit(json!({ "exp": 1 })).await;
+    assert_eq!(client.line().await, REFUSED);
+    assert_contains(neighbour.line().await, "MSG $SYS.ACCOUNT.CLIENT.AUTH.ERR");
+    let event = neighbour.line().await;
+    assert!(
+        event.contains("it has expired") && event.contains("alice") && !event.contains("secret"),
+        "{event}"
+    );
+}
+
 #[test]
 fn a_fault_names_its_file_line_and_key() {
     let servers = Servers::new();

@@ -1,0 +1,240 @@
+//! An account's JWT. Upstream: `account_claims.go`.
+//!
+//! Invariant: only claims that nats-server finds valid are decoded, apart from their time and their issuer.
+
+mod activation;
+mod limits;
+mod revocations;
+mod signers;
+mod subjects;
+mod syntax;
+
+use std::sync::Arc;
+
+use jetwake::Time;
+use jetwake_router::Permissions;
+use ring::digest::{SHA256, digest};
+
+pub use self::limits::JetStreamLimits;
+pub(crate) use self::limits::Limits;
+pub(crate) use self::revocations::Revocations;
+pub(crate) use self::signers::{Scope, Signers};
+pub use self::subjects::AccountHashes;
+pub(crate) use self::subjects::Subjects;
+use crate::json::Fields;
+use crate::key::{KeyKind, PublicKey};
+use crate::permissions::Stated;
+use crate::refusal::{Refusal, require};
+use crate::settings::{ANY_ACCOUNT, CalloutSettings};
+use crate::token::{Token, Validity};
+
+/// Maximum bytes of a description, and of a URL.
+const MAX_INFO: usize = 8192;
+
+/// The claims about an account, with a valid signature of an operator's key.
+#[derive(Debug)]
+pub struct Account {
+    pub(crate) key: PublicKey,
+    pub(crate) issuer: PublicKey,
+    pub(crate) issued_at: i64,
+    pub(crate) validity: Validity,
+    /// The start of the JWT's SHA-256.
+    pub(crate) digest: u128,
+    pub(crate) name: Box<str>,
+    pub(crate) tags: Box<[String]>,
+    pub(crate) limits: Limits,
+    pub(crate) signers: Signers,
+    pub(crate) revocations: Revocations,
+    pub(crate) default_permissions: Option<Box<Permissions>>,
+    pub(crate) subjects: Option<Box<Subjects>>,
+    callout: Option<Arc<CalloutSettings>>,
+    has_trace: bool,
+}
+
+pub(crate) fn digest_of(jwt: &str) -> u128 {
+    let hash = digest(&SHA256, jwt.as_bytes());
+    hash.as_ref().first_chunk().copied().map_or(0, u128::from_le_bytes)
+}
+
+impl Account {
+    /// Reads an account's JWT.
+    ///
+    /// # Errors
+    /// Its signature or one of its claims is invalid.
+    pub fn decode(jwt: &str) -> Result<Self, Refusal> {
+        let token = Token::decode_versioned(jwt, "account", KeyKind::Operator)?;
+        let (claims, nats) = (token.claims(), token.claims().object("nats")?);
+        let key = PublicKey::of_field("sub", KeyKind::Account, claims.text("sub")?)?;
+        // Version 1 ignores the fields that version 2 has added.
+        let added = if token.version == 1 { Fields::NONE } else { nats };
+        if token.version == 1 {
+            // It has no scopes.
+            nats.texts("signing_keys")?;
+        }
+        check_info(added)?;
+        let traffic = added.text("cluster_traffic")?;
+        require(
+            ["", "system", "owner"].contains(&traffic),
+            "cluster_traffic: expected system or owner",
+        )?;
+        let limits = nats.object("limits")?;
+        let defaults = Stated::read(added.object("default_permissions")?).and_then(Stated::checked);
+        Ok(Self {
+            key,
+            issuer: token.issuer,
+            issued_at: token.issued_at,
+            validity: token.validity,
+            digest: digest_of(jwt),
+            name: claims.text("name")?.into(),
+            tags: token.tags()?.into(),
+            limits: Limits::read(limits, added.object("limits")?)
+                .map_err(|cause| cause.within("limits"))?,
+            signers: Signers::read(nats)?,
+            revocations: Revocations::read(nats)?,
+            default_permissions: defaults
+                .map_err(|cause| cause.within("default_permissions"))?
+                .build()
+                .map(Box::new),
+            subjects: Subjects::read(key, nats, added)?.map(Box::new),
+            callout: read_callout(key, added.object("authorization")?)?.map(Arc::new),
+            has_trace: check_trace(added)?,
+        })
+    }
+
+    /// An account without limits, whose own key alone signs users.
+    pub(crate) fn provisional(key: PublicKey, issuer: PublicKey) -> Self {
+        Self {
+            key,
+            issuer,
+            issued_at: 0,
+            validity: Validity::default(),
+            digest: 0,
+            name: Box::default(),
+            tags: Box::default(),
+            limits: Limits::NONE,
+            signers: Signers::default(),
+            revocations: Revocations::default(),
+            default_permissions: None,
+            subjects: None,
+            callout: None,
+            has_trace: false,
+        }
+    }
+
+    /// The account that a JWT is about. Its signature is checked, but none of its other claims.
+    ///
+    /// # Errors
+    /// It is no account's JWT.
+    pub fn subject_of(jwt: &str) -> Result<PublicKey, Refusal> {
+        let token = Token::decode_versioned(jwt, "account", KeyKind::Operator)?;
+        PublicKey::of_field("sub", KeyKind::Account, token.claims().text("sub")?)
+    }
+
+    /// The public key, which is also the account's name in the server.
+    pub const fn key(&self) -> PublicKey {
+        self.key
+    }
+
+    /// The name in the JWT, which only describes the account.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Whether the account has begun, and has not expired.
+    pub fn is_valid(&self, now: Time) -> bool {
+        self.validity.includes(now)
+    }
+
+    /// Whether it has an export, an import or a mapping.
+    pub const fn has_subjects(&self) -> bool {
+        self.subjects.is_some()
+    }
+
+    /// Maximum clients in the whole cluster, if there is a limit.
+    pub fn max_connections(&self) -> Option<usize> {
+        Some(self.limits.connections).filter(|most| *most < usize::MAX)
+    }
+
+    /// The limits of its JetStream, if it has that.
+    pub fn jetstream(&self) -> Option<&JetStreamLimits> {
+        self.limits.jetstream.as_deref()
+    }
+
+    /// The service that decides about its logins, if it has one.
+    pub const fn callout(&self) -> Option<&Arc<CalloutSettings>> {
+        self.callout.as_ref()
+    }
+
+    /// The scope of a key that signs in its name. Under a strict operator, its own key does not.
+    pub(crate) fn scope_of(
+        &self,
+        key: PublicKey,
+        is_strict: bool,
+    ) -> Result<Option<&Arc<Scope>>, Refusal> {
+        if key == self.key && !is_strict {
+            return Ok(None);
+        }
+        self.signers
+            .get(key)
+            .ok_or_else(|| Refusal::new(format!("iss: {key} is not a signing key of the account")))
+    }
+
+    /// The names of its claims that have no effect in jetwake.
+    pub fn ignored_claims(&self) -> impl Iterator<Item = &'static str> {
+        let has_latency = self.subjects.as_ref().is_some_and(|subjects| subjects.has_latency);
+        [("trace", self.has_trace), ("service_latency", has_latency)]
+            .into_iter()
+            .filter_map(|(name, is_set)| is_set.then_some(name))
+    }
+}
+
+/// Checks `description` and `info_url`.
+fn check_info(fields: Fields<'_>) -> Result<(), Refusal> {
+    let url = fields.text("info_url")?;
+    require(fields.text("description")?.len() <= MAX_INFO, "description: it is longer than 8 KiB")?;
+    let has_host = url.split_once("://").is_some_and(|(scheme, rest)| {
+        let host = rest.split(['/', '?', '#', ':']).next().unwrap_or_default();
+        scheme.starts_with(|first: char| first.is_ascii_alphabetic())
+            && !host.is_empty()
+            && !host.contains(' ')
+    });
+    require(
+        url.is_empty() || has_host && url.len() <= MAX_INFO,
+        "info_url: expected a URL with a host",
+    )
+}
+
+/// Returns whether there is a `trace`.
+fn check_trace(fields: Fields<'_>) -> Result<bool, Refusal> {
+    if !fields.has("trace") {
+        return Ok(false);
+    }
+    let trace = fields.object("trace")?;
+    let destination = syntax::subject(trace, "dest").map_err(|cause| cause.within("trace"))?;
+    require(!syntax::has_wildcards(destination), "trace: dest: expected no wildcard")?;
+    require((0..=100).contains(&trace.integer("sampling")?), "trace: sampling: expected 1 to 100")?;
+    Ok(true)
+}
+
+fn read_callout(
+    account: PublicKey,
+    fields: Fields<'_>,
+) -> Result<Option<CalloutSettings>, Refusal> {
+    let (users, allowed) = (fields.texts("auth_users")?, fields.texts("allowed_accounts")?);
+    for user in &users {
+        PublicKey::of_field("auth_users", KeyKind::User, user)?;
+    }
+    for other in allowed.iter().filter(|_| allowed != [ANY_ACCOUNT]) {
+        PublicKey::of_field("allowed_accounts", KeyKind::Account, other)?;
+    }
+    let xkey = Some(fields.text("xkey")?).filter(|text| !text.is_empty());
+    let xkey = xkey.map(|text| PublicKey::of_field("xkey", KeyKind::Curve, text)).transpose()?;
+    require(allowed.is_empty() || !users.is_empty(), "allowed_accounts: expected auth_users too")?;
+    Ok((!users.is_empty()).then(|| CalloutSettings {
+        issuer: account,
+        account: account.to_string(),
+        auth_users: users.into_iter().map(String::from).collect(),
+        xkey,
+        allowed_accounts: allowed.into_iter().map(String::from).collect(),
+    }))
+}

@@ -1,0 +1,68 @@
+//! The JWT by which an exporter admits one importer. Upstream: `activation_claims.go`.
+
+use jetwake::Time;
+use jetwake_router::SharingKind;
+
+use super::syntax::{contains, kind, subject};
+use super::{Account, Revocations};
+use crate::key::{KeyKind, PublicKey};
+use crate::refusal::{Refusal, require};
+use crate::token::{Token, Validity};
+
+/// An activation that fits its import. Whether the exporter still honours it is yet to be checked.
+#[derive(Debug)]
+pub(super) struct Activation {
+    /// Its `issuer_account` and its issuer, if it has the first.
+    signer: Option<(PublicKey, PublicKey)>,
+    issued_at: i64,
+    pub(super) validity: Validity,
+}
+
+/// The import that an activation must be for.
+pub(super) struct Wanted<'a> {
+    pub(super) importer: &'a str,
+    pub(super) exporter: &'a str,
+    pub(super) kind: SharingKind,
+    pub(super) subject: &'a str,
+}
+
+impl Activation {
+    pub(super) fn decode(jwt: &str, wanted: &Wanted<'_>) -> Result<Self, Refusal> {
+        let decode = |signer| Token::decode_versioned(jwt, "activation", signer);
+        // One that an operator has signed is valid, but admits nobody.
+        let token =
+            decode(KeyKind::Account).or_else(|cause| decode(KeyKind::Operator).or(Err(cause)))?;
+        let (claims, nats) = (token.claims(), token.claims().object("nats")?);
+        let account = token.issuer_account()?;
+        let is_exporter = |key: PublicKey| key.to_string() == wanted.exporter;
+        require(
+            is_exporter(token.issuer) || account.is_some_and(is_exporter),
+            "the exporter has not issued it",
+        )?;
+        require(claims.text("sub")? == wanted.importer, "sub: it is for another account")?;
+        let found = kind(nats, if token.version == 1 { "type" } else { "kind" })?;
+        require(found == wanted.kind, "it is for another type of import")?;
+        require(
+            contains(subject(nats, "subject")?, wanted.subject),
+            "subject: it does not cover the import",
+        )?;
+        let signer = account.map(|account| (account, token.issuer));
+        Ok(Self { signer, issued_at: token.issued_at, validity: token.validity })
+    }
+
+    /// Checks it against the exporter's present claims. `is_strict` is that of the exporter's operator.
+    pub(super) fn check(
+        &self,
+        now: Time,
+        importer: &str,
+        (exporter, is_strict): (&Account, bool),
+        revocations: &Revocations,
+    ) -> Result<(), Refusal> {
+        let is_signed = self.signer.is_none_or(|(account, key)| {
+            account == exporter.key && exporter.scope_of(key, is_strict).is_ok()
+        });
+        require(is_signed, "the key that has signed its activation is not the exporter's")?;
+        require(self.validity.includes(now), "its activation has expired, or is not yet valid")?;
+        require(!revocations.cover(importer, self.issued_at), "its activation is revoked")
+    }
+}

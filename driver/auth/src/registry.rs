@@ -1,0 +1,141 @@
+//! The accounts that a server knows in operator mode, and the decisions about their users.
+//!
+//! Invariant: a trusted operator has signed every account here, except a
+//! [provisional](Registry::await_system_account) system account.
+
+mod changes;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use jetwake::Time;
+use jetwake_router::AccountSubjects;
+
+pub use self::changes::{Change, Deletion, Source};
+use crate::account::Account;
+use crate::applicant::Applicant;
+use crate::key::PublicKey;
+use crate::pass::{Credential, Dismissal, Pass};
+use crate::refusal::Refusal;
+use crate::times::Zone;
+use crate::trust::Trust;
+use crate::user::Grant;
+
+/// The accounts of a server. A driver plans a [`Change`], stores it, and then [applies](Self::apply) it.
+#[derive(Clone, Debug)]
+pub struct Registry {
+    trust: Trust,
+    accounts: BTreeMap<PublicKey, Entry>,
+    /// The accounts that have been deleted at some time.
+    deletions: BTreeMap<PublicKey, Deletion>,
+    /// The stand-in for a system account that has no JWT yet.
+    provisional: Option<Arc<Account>>,
+}
+
+#[derive(Clone, Debug)]
+struct Entry {
+    account: Arc<Account>,
+    /// The time at which a server first got this JWT.
+    received: Time,
+}
+
+impl Registry {
+    /// A registry without accounts.
+    pub const fn new(trust: Trust) -> Self {
+        Self { trust, accounts: BTreeMap::new(), deletions: BTreeMap::new(), provisional: None }
+    }
+
+    /// Admits the users that the system account's own key has signed until that account has a JWT, so that
+    /// they can push the first one. That needs a single operator which does not require signing keys.
+    pub fn await_system_account(&mut self) {
+        if let (Some(key), [operator]) = (self.trust.system_account, &self.trust.operators[..]) {
+            self.provisional = Some(Arc::new(Account::provisional(key, operator.key())));
+        }
+    }
+
+    /// An account, which may have expired.
+    pub fn account(&self, key: PublicKey) -> Option<&Arc<Account>> {
+        self.accounts.get(&key).map(|entry| &entry.account)
+    }
+
+    /// All accounts, the expired ones included.
+    pub fn accounts(&self) -> impl ExactSizeIterator<Item = &Account> {
+        self.accounts.values().map(|entry| &*entry.account)
+    }
+
+    /// A valid account, and whether its operator requires signing keys.
+    fn valid(&self, now: Time, key: PublicKey) -> Option<(&Account, bool)> {
+        let provisional = self.provisional.as_ref().filter(|account| account.key == key);
+        let account = self.account(key).or(provisional).filter(|account| account.is_valid(now))?;
+        Some((account, self.trust.operator_of(account.issuer)?.is_strict()))
+    }
+
+    fn open_to_users(&self, now: Time, key: PublicKey) -> Result<(&Account, bool), Dismissal> {
+        if !self.trust.admits_users_of(key) {
+            return Err(Dismissal::new(
+                Dismissal::VIOLATION,
+                format!("account {key} is not among resolver_pinned_accounts"),
+            ));
+        }
+        self.valid(now, key).ok_or_else(|| {
+            let state = match self.account(key) {
+                Some(_) => "has expired, or is not yet valid",
+                None if self.is_deleted(key) => "is deleted",
+                None => "is unknown",
+            };
+            Dismissal::new(Dismissal::ACCOUNT_EXPIRED, format!("account {key} {state}"))
+        })
+    }
+
+    /// Decides about a login. The zone applies to the `times` of users that name none.
+    ///
+    /// # Errors
+    /// The account does not honour the JWT, or the client does not meet its conditions.
+    pub fn admit(
+        &self,
+        now: Time,
+        local: &Zone,
+        applicant: &Applicant,
+        credential: &Credential,
+    ) -> Result<Pass, Refusal> {
+        let account =
+            self.open_to_users(now, credential.account()).map_err(|dismissal| dismissal.cause)?;
+        let pass = Pass::issue(now, local, applicant, credential, account);
+        let pass = pass.map_err(|cause| cause.within("the user JWT"))?;
+        pass.review(now, account).map_err(|dismissal| dismissal.cause)?;
+        Ok(pass)
+    }
+
+    /// The present rights of a client that has logged in.
+    ///
+    /// # Errors
+    /// It may not stay.
+    pub fn review(&self, now: Time, pass: &Pass) -> Result<Grant, Dismissal> {
+        pass.review(now, self.open_to_users(now, pass.account)?)
+    }
+
+    /// The exports, imports and mappings of all valid accounts, by their keys, and the causes for which
+    /// imports are left out.
+    pub fn subjects(&self, now: Time) -> (BTreeMap<String, AccountSubjects>, Vec<Refusal>) {
+        let mut faults = Vec::new();
+        let resolve = |account: &Account| {
+            let (name, find) = (account.key.to_string(), |key| self.valid(now, key));
+            let subjects = account
+                .subjects
+                .as_ref()
+                .map(|subjects| subjects.resolve(now, &name, find, &mut faults));
+            (name, subjects.unwrap_or_default())
+        };
+        (self.accounts().filter(|account| account.is_valid(now)).map(resolve).collect(), faults)
+    }
+
+    /// The next time at which an account or an activation begins or ends.
+    pub fn next_change(&self, now: Time) -> Option<Time> {
+        let of_account = |account: &Account| {
+            let of_imports =
+                account.subjects.as_ref().and_then(|subjects| subjects.next_change(now));
+            account.validity.next_change(now).into_iter().chain(of_imports)
+        };
+        self.accounts().flat_map(of_account).min()
+    }
+}

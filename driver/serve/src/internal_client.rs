@@ -1,0 +1,173 @@
+//! A client within the server, through which it publishes and subscribes in an account. The router treats
+//! it like any other, so its partners may be connected to any server of a cluster.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use jetwake_router::{ConnectionId, Router, User};
+
+use crate::shared::Shared;
+
+/// A message that the client has received.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Incoming {
+    pub(crate) subject: String,
+    pub(crate) reply: String,
+    pub(crate) payload: Vec<u8>,
+    /// Whether it only says that a request had no receiver.
+    pub(crate) is_no_responders: bool,
+}
+
+pub(crate) struct InternalClient {
+    shared: Arc<Shared>,
+    id: ConnectionId,
+    user: Arc<User>,
+}
+
+impl InternalClient {
+    /// Connects as a user, and subscribes to filters. A space and a queue group may follow each.
+    pub(crate) fn connect(shared: &Arc<Shared>, mut user: User, filters: &[&str]) -> Self {
+        user.is_internal = true;
+        let user = Arc::new(user);
+        let id = shared.route(|router| router.accept_as(shared.now(), Arc::clone(&user)));
+        let client = Self { shared: Arc::clone(shared), id, user };
+        for (sid, filter) in filters.iter().enumerate() {
+            client.send(format!("SUB {filter} {sid}\r\n").as_bytes());
+        }
+        client
+    }
+
+    /// Returns whether the router takes input, or `None` if it has closed the client. It wakes the task
+    /// at any change.
+    fn poll_router<T>(
+        &self,
+        context: &Context<'_>,
+        act: impl FnOnce(&mut Router) -> T,
+    ) -> Option<(bool, T)> {
+        self.shared.with(|state| {
+            state.register(self.id, context.waker());
+            let router = &mut state.router;
+            // A reload has every client checked again.
+            if router.take_login(self.id).is_some() {
+                router.admit(self.shared.now(), self.id, Some(Arc::clone(&self.user)));
+            }
+            let open =
+                router.connection(self.id).filter(|connection| connection.closed().is_none());
+            Some((open?.wants_input(), act(router)))
+        })
+    }
+
+    /// Waits for messages. Returns `None` once the router has closed the client. Cancel safe.
+    pub(crate) async fn receive(&self) -> Option<Vec<Incoming>> {
+        poll_fn(|context| {
+            let take = |router: &mut Router| {
+                let output = router.take_output(self.id);
+                router.written(self.id, output.len());
+                output
+            };
+            let Some((_, output)) = self.poll_router(context, take) else {
+                return Poll::Ready(None);
+            };
+            let (mut output, mut messages) = (&output[..], Vec::new());
+            while let Some(operation) = take_operation(&mut output) {
+                match operation {
+                    Operation::Ping => self.send(b"PONG\r\n"),
+                    Operation::Message(message) => messages.push(message),
+                    Operation::Other => {}
+                }
+            }
+            if messages.is_empty() { Poll::Pending } else { Poll::Ready(Some(messages)) }
+        })
+        .await
+    }
+
+    /// Waits until the router takes more input, or has closed the client.
+    pub(crate) async fn ready(&self) {
+        poll_fn(|context| match self.poll_router(context, |_| ()) {
+            Some((false, ())) => Poll::Pending,
+            _ => Poll::Ready(()),
+        })
+        .await;
+    }
+
+    /// Publishes a message. `reply` and `header` may be empty.
+    pub(crate) fn publish(&self, subject: &str, reply: &str, header: &str, payload: &[u8]) {
+        let line = match (header.len(), header.len() + payload.len()) {
+            (0, size) => format!("PUB {subject} {reply} {size}\r\n"),
+            (start, size) => format!("HPUB {subject} {reply} {start} {size}\r\n"),
+        };
+        self.send(&[line.as_bytes(), header.as_bytes(), payload, b"\r\n"].concat());
+    }
+
+    fn send(&self, bytes: &[u8]) {
+        self.shared.route(|router| router.receive(self.shared.now(), self.id, bytes));
+    }
+}
+
+impl Drop for InternalClient {
+    fn drop(&mut self) {
+        self.shared.with(|state| state.remove(self.id));
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Operation {
+    Ping,
+    Message(Incoming),
+    Other,
+}
+
+/// Takes the first operation of the router's output, which consists of whole ones.
+fn take_operation(output: &mut &[u8]) -> Option<Operation> {
+    let end = output.iter().position(|byte| *byte == b'\n')?;
+    let line = String::from_utf8_lossy(output.split_off(..=end)?);
+    let words: Vec<_> = line.trim_ascii_end().split(' ').collect();
+    let (subject, reply, header_size, size) = match words[..] {
+        ["PING"] => return Some(Operation::Ping),
+        ["MSG", subject, _, ref reply @ .., size] => (subject, reply, "0", size),
+        ["HMSG", subject, _, ref reply @ .., header_size, size] => {
+            (subject, reply, header_size, size)
+        }
+        _ => return Some(Operation::Other),
+    };
+    let message = output.split_off(..size.parse::<usize>().ok()? + 2)?.strip_suffix(b"\r\n")?;
+    let (header, payload) = message.split_at_checked(header_size.parse().ok()?)?;
+    Some(Operation::Message(Incoming {
+        subject: subject.into(),
+        reply: reply.concat(),
+        payload: payload.into(),
+        is_no_responders: payload.is_empty() && header.starts_with(b"NATS/1.0 503"),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_payload_is_never_taken_for_an_operation() {
+        let text = "INFO {} |MSG a 1 reply 6|PING||HMSG b 1 12 14|NATS/1.0||hi|\
+            HMSG c 1 16 16|NATS/1.0 503|||PING|";
+        let output = text.replace('|', "\r\n");
+        let mut output = output.as_bytes();
+        let message = |subject: &str, reply: &str, payload: &str| {
+            let (subject, reply, is_no_responders) =
+                (subject.into(), reply.into(), payload.is_empty());
+            Operation::Message(Incoming {
+                subject,
+                reply,
+                payload: payload.into(),
+                is_no_responders,
+            })
+        };
+        let expected = [
+            Operation::Other,
+            message("a", "reply", "PING\r\n"),
+            message("b", "", "hi"),
+            message("c", "", ""),
+            Operation::Ping,
+        ];
+        assert_eq!(Vec::from_iter(std::iter::from_fn(|| take_operation(&mut output))), expected);
+    }
+}

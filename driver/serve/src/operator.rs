@@ -1,0 +1,142 @@
+//! Operator mode: the accounts and users are those of signed JWTs. `jetwake-auth` decides about them.
+//!
+//! Invariant: a change is on the disk before any login sees it, and it reaches the logins and the router
+//! together, under the router's lock.
+
+mod books;
+mod directory;
+mod login;
+mod resolver;
+mod roster;
+mod rounds;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use jetwake::Time;
+use jetwake_auth::Registry;
+use jetwake_router::Tenancy;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+pub(crate) use self::books::Books;
+pub(crate) use self::login::log_in;
+pub(crate) use self::roster::Roster;
+use self::rounds::Rounds;
+use crate::config::Config;
+use crate::config::operator::OperatorMode;
+use crate::error::ServeError;
+use crate::shared::{Shared, State, wall_clock};
+
+/// The longest sleep before an expiry. It limits the effect of a step of the clock.
+const MAX_SLEEP: Duration = Duration::from_secs(10);
+/// Maximum time for which a push or a login waits for the node. `nsc` waits a second for its responses.
+const MAX_NODE_DELAY: Duration = Duration::from_millis(700);
+
+/// Waits until the node has taken the published accounts, so that their JetStream responds.
+async fn await_node(shared: &Shared) {
+    let is_behind =
+        |state: &mut State| !state.settings.is_empty() || Tenancy(&mut state.router).awaits_node();
+    let deadline = Instant::now() + MAX_NODE_DELAY;
+    while shared.with(is_behind) && Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+/// The accounts as logins see them.
+pub(crate) struct Standing {
+    pub(crate) registry: Arc<Registry>,
+    mode: OperatorMode,
+    /// The next time at which an account or an activation begins or ends.
+    next_change: Option<Time>,
+}
+
+/// The accounts of a server in operator mode.
+pub(crate) struct Authority {
+    standing: watch::Sender<Arc<Standing>>,
+    /// Its holder may wait for the disk, so the threads for connections never take it.
+    office: Mutex<Office>,
+    pub(crate) rounds: Rounds,
+}
+
+/// What one change at a time works with.
+pub(crate) struct Office {
+    pub(crate) books: Books,
+    pub(crate) roster: Roster,
+}
+
+impl Authority {
+    /// Reads and completes the resolver's directory, if the configuration has an operator.
+    pub(crate) fn open(config: &Config) -> Result<Option<Arc<Self>>, ServeError> {
+        let Some(mode) = &config.operator else { return Ok(None) };
+        let books = Books::open(mode)?;
+        books.warn_of_streams_without_account(config.accounts.keys());
+        let standing = Standing {
+            registry: Arc::clone(&books.registry),
+            mode: mode.clone(),
+            next_change: None,
+        };
+        Ok(Some(Arc::new(Self {
+            standing: watch::Sender::new(Arc::new(standing)),
+            office: Mutex::new(Office { books, roster: Roster::default() }),
+            rounds: Rounds::default(),
+        })))
+    }
+
+    pub(crate) fn standing(&self) -> Arc<Standing> {
+        Arc::clone(&self.standing.borrow())
+    }
+
+    pub(crate) fn office(&self) -> MutexGuard<'_, Office> {
+        self.office.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Gives the present books to the logins, the router and the node.
+    pub(crate) fn publish(&self, shared: &Shared, Office { books, roster }: &mut Office) {
+        let now = wall_clock();
+        let standing = Standing {
+            registry: Arc::clone(&books.registry),
+            mode: books.mode.clone(),
+            next_change: books.registry.next_change(now),
+        };
+        let update = roster.prepare(shared, now, books);
+        // The old accounts are freed after the router's lock.
+        let _replaced = shared.with(|state| {
+            update.apply(state);
+            self.standing.send_replace(Arc::new(standing))
+        });
+    }
+
+    /// Answers the resolver's requests, and follows the clock.
+    pub(crate) async fn run(self: Arc<Self>, shared: Arc<Shared>) {
+        tokio::join!(resolver::run(&shared, &self), self.follow_changes(&shared));
+    }
+
+    /// Publishes the books again when an account or an activation begins or ends, and after an import.
+    async fn follow_changes(self: &Arc<Self>, shared: &Arc<Shared>) {
+        let (mut standings, mut importing) =
+            (self.standing.subscribe(), shared.importing.subscribe());
+        loop {
+            let due = standings.borrow_and_update().next_change;
+            let wait = async {
+                let Some(due) = due else { return std::future::pending().await };
+                while let Some(rest) = Some(due.since(wall_clock())).filter(|rest| !rest.is_zero())
+                {
+                    tokio::time::sleep(rest.min(MAX_SLEEP)).await;
+                }
+            };
+            tokio::select! {
+                _ = standings.changed() => continue,
+                _ = importing.changed() => {}
+                () = wait => {}
+            }
+            let (this, shared) = (Arc::clone(self), Arc::clone(shared));
+            if tokio::task::spawn_blocking(move || this.publish(&shared, &mut this.office()))
+                .await
+                .is_err()
+            {
+                return;
+            }
+        }
+    }
+}

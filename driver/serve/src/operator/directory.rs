@@ -1,0 +1,138 @@
+//! The files of the resolver `full`. Upstream: `dirstore.go`, whose directory this one can be.
+//!
+//! `KEY.jwt` has an account's JWT. Its time of modification is the time at which a server first got it.
+//! `KEY.deletion` has a version line and the account's record of deletions, which overrides that JWT.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use jetwake::Time;
+use jetwake_auth::{Change, Deletion, KeyKind, PublicKey};
+
+use crate::config::operator::FullResolver;
+
+const JWT: &str = "jwt";
+const DELETION: &str = "deletion";
+const DELETION_VERSION: &str = "jetwake deletion 1\n";
+/// Maximum bytes that are read of a file. A token has at most half as many.
+const MAX_FILE: u64 = 2 << 20;
+
+pub(super) struct Directory<'a>(pub(super) &'a FullResolver);
+
+/// The accounts that have files.
+#[derive(Default)]
+pub(super) struct Listing {
+    pub(super) jwts: Vec<PublicKey>,
+    pub(super) deletions: Vec<PublicKey>,
+}
+
+/// Adds a file's name to an error.
+fn about(path: &Path) -> impl Fn(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+fn read(path: &Path) -> io::Result<(String, Time)> {
+    let read = || {
+        let (file, mut text) = (File::open(path)?, String::new());
+        let modified = file.metadata()?.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+        file.take(MAX_FILE).read_to_string(&mut text)?;
+        Ok((text, Time::ZERO + modified))
+    };
+    read().map_err(about(path))
+}
+
+impl Directory<'_> {
+    fn path(&self, key: PublicKey, extension: &str) -> PathBuf {
+        self.0.dir.join(format!("{key}.{extension}"))
+    }
+
+    pub(super) fn jwt_path(&self, key: PublicKey) -> PathBuf {
+        self.path(key, JWT)
+    }
+
+    pub(super) fn create(&self) -> io::Result<()> {
+        let dir = &self.0.dir;
+        if !dir.is_dir() {
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(about(dir))?;
+            let parent = dir.join("..");
+            File::open(&parent).and_then(|parent| parent.sync_all()).map_err(about(&parent))?;
+        }
+        Ok(())
+    }
+
+    /// A directory that does not exist yet is empty.
+    pub(super) fn list(&self) -> io::Result<Listing> {
+        let (dir, mut listing) = (&self.0.dir, Listing::default());
+        let entries = match fs::read_dir(dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(listing),
+            entries => entries.map_err(about(dir))?,
+        };
+        for entry in entries {
+            let name = entry.map_err(about(dir))?.file_name();
+            let (key, extension) =
+                name.to_str().and_then(|name| name.split_once('.')).unwrap_or_default();
+            match (PublicKey::parse(KeyKind::Account, key), extension) {
+                (Some(key), JWT) => listing.jwts.push(key),
+                (Some(key), DELETION) => listing.deletions.push(key),
+                _ => {}
+            }
+        }
+        Ok(listing)
+    }
+
+    /// An account's JWT, and the time at which a server first got it.
+    pub(super) fn jwt(&self, key: PublicKey) -> io::Result<(String, Time)> {
+        read(&self.jwt_path(key)).map(|(text, received)| (text.trim().into(), received))
+    }
+
+    pub(super) fn deletion(&self, key: PublicKey) -> io::Result<Deletion> {
+        let path = self.path(key, DELETION);
+        let (text, _) = read(&path)?;
+        let record = text
+            .strip_prefix(DELETION_VERSION)
+            .and_then(|line| Deletion::parse(line.trim_end()).ok());
+        let why = "expected the record of a deletion; remove the file to let the account return";
+        record.ok_or_else(|| about(&path)(io::Error::new(io::ErrorKind::InvalidData, why)))
+    }
+
+    /// Writes a change, with the text of its claims. A crash leaves a deleted account deleted.
+    pub(super) fn store(&self, change: &Change, jwt: &str) -> io::Result<()> {
+        if let Some((_, received)) = &change.claims {
+            self.replace(&self.jwt_path(change.key), jwt, Some(*received))?;
+        }
+        let Some(deletion) = &change.deletion else { return Ok(()) };
+        self.replace(
+            &self.path(change.key, DELETION),
+            &format!("{DELETION_VERSION}{deletion}\n"),
+            None,
+        )?;
+        let path = self.jwt_path(change.key);
+        if !deletion.is_in_force() || !path.exists() {
+            return Ok(());
+        }
+        let removed = match self.0.hard_delete {
+            true => fs::remove_file(&path),
+            false => fs::rename(&path, self.path(change.key, "jwt.deleted")),
+        };
+        removed.map_err(about(&path))
+    }
+
+    fn replace(&self, path: &Path, text: &str, modified: Option<Time>) -> io::Result<()> {
+        // Several servers on one machine may share the directory.
+        let draft = self.0.dir.join(format!("draft-{:016x}", jetwake_net::randomness::draw()));
+        let write = || {
+            let mut file = File::options().write(true).create_new(true).mode(0o600).open(&draft)?;
+            file.write_all(text.as_bytes())?;
+            if let Some(time) = modified {
+                file.set_modified(UNIX_EPOCH + time.since(Time::ZERO))?;
+            }
+            file.sync_all()?;
+            fs::rename(&draft, path)?;
+            File::open(&self.0.dir)?.sync_all()
+        };
+        write().inspect_err(|_| drop(fs::remove_file(&draft))).map_err(about(path))
+    }
+}
