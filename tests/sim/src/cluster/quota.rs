@@ -4,7 +4,7 @@
 
 use jetwake::event::{ClientEvent, Event};
 use jetwake::node::health::account_bytes;
-use jetwake::options::Quotas;
+use jetwake::options::{Quotas, Tier};
 use jetwake::time::Time;
 use jetwake::wire::{ClientInfo, StorageType};
 
@@ -24,6 +24,8 @@ const AMPLE: u64 = 1 << 30;
 pub(super) struct Quota {
     dice: Dice,
     total: u64,
+    /// Whether each number of replicas has a tier with that total.
+    is_tiered: bool,
     /// The number of the first publish under this total.
     first: u64,
 }
@@ -31,10 +33,19 @@ pub(super) struct Quota {
 impl Quota {
     /// Gives half of the runs a quota.
     pub(super) fn draw(mut dice: Dice) -> Option<Self> {
-        dice.chance(500_000).then_some(Self { dice, total: AMPLE, first: 0 })
+        let is_tiered = dice.clone().fork().chance(500_000);
+        dice.chance(500_000).then_some(Self { dice, total: AMPLE, is_tiered, first: 0 })
     }
 
     fn event(&self) -> Event {
+        if self.is_tiered {
+            let mut tiers: Vec<_> = (1..=5).map(Tier::new).collect();
+            for Tier { quota, .. } in &mut tiers {
+                [quota.memory.total, quota.files.total] = [Some(self.total); 2];
+            }
+            let of_accounts = vec![(ClientInfo::GLOBAL_ACCOUNT.into(), tiers)];
+            return Event::Client(ClientEvent::Tiers(of_accounts));
+        }
         let mut quotas = Quotas::default();
         let quota = quotas.accounts.entry(ClientInfo::GLOBAL_ACCOUNT.into()).or_default();
         [quota.memory.total, quota.files.total] = [Some(self.total); 2];

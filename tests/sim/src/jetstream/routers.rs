@@ -2,6 +2,11 @@
 //!
 //! Clients speak the NATS protocol to one router, and move to another when its process ends. A route
 //! keeps the order of its bytes, splits them at random, and loses those in flight when it breaks.
+//!
+//! In some runs the clients are in an account of their own, and reach JetStream only through imports.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use jetwake::command::ClientCommand;
@@ -9,13 +14,19 @@ use jetwake::event::{ClientEvent, ClientMessage};
 use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::subject::matches;
 use jetwake::time::{Duration, Time};
-use jetwake_router::{ConnectionId, Identity, Limits, Router};
+use jetwake_router::{
+    AccountSubjects, ConnectionId, Export, Identity, Import, Limits, ResponseType, Router, Sharing,
+    SharingKind, User,
+};
 
 use super::server::Subscription;
 use crate::dice::Dice;
 use crate::network::Machine;
 
 const NEVER: Duration = Duration::from_hours(24);
+/// The account of the clients that use imports, and the share of such runs in parts per million.
+const IMPORTER: &str = "IMPORTER";
+const IMPORTING: u32 = 250_000;
 
 /// Bytes in flight on a route.
 #[derive(Debug)]
@@ -46,6 +57,8 @@ struct Client {
 #[derive(Debug)]
 pub(crate) struct Routers {
     dice: Dice,
+    /// The imports through which the clients reach JetStream, if they do.
+    sharing: Option<Sharing>,
     routers: SortedMap<Machine, Router>,
     ends: SortedMap<(Machine, Machine), End>,
     generations: u64,
@@ -81,10 +94,35 @@ fn read_message(input: &mut Bytes) -> Option<ClientMessage> {
     Some(ClientMessage { subject, reply, header: payload.split_to(header), payload })
 }
 
+/// Imports all subjects of the global account, as a stream and as a service.
+fn import_everything() -> Sharing {
+    let (mut exporter, mut importer) = (AccountSubjects::default(), AccountSubjects::default());
+    for kind in [SharingKind::Stream, SharingKind::Service] {
+        let mut export = Export::new(kind, ">");
+        export.response_type = ResponseType::Stream;
+        exporter.exports.push(export);
+        importer.imports.push(Import::new(kind, "$G", ">"));
+    }
+    let accounts = BTreeMap::from([("$G".into(), exporter), (IMPORTER.into(), importer)]);
+    Sharing::new(&accounts, "$SYS").expect("each import has its export")
+}
+
 impl Routers {
     pub(crate) fn new(dice: Dice) -> Self {
+        let sharing = dice.clone().fork().chance(IMPORTING).then(import_everything);
         let (routers, ends, cut_until, clients, sent, received, errors) = Default::default();
-        Self { dice, routers, ends, generations: 0, cut_until, clients, sent, received, errors }
+        Self {
+            dice,
+            sharing,
+            routers,
+            ends,
+            generations: 0,
+            cut_until,
+            clients,
+            sent,
+            received,
+            errors,
+        }
     }
 
     pub(crate) fn start(&mut self, machine: Machine, memory_budget: Option<u64>) {
@@ -92,7 +130,14 @@ impl Routers {
         let mut limits = Limits::default();
         (limits.ping_interval, limits.route_silence) = (NEVER, NEVER);
         limits.memory_budget = memory_budget.map(|bytes| bytes as usize);
-        self.routers.insert(machine, Router::new(Identity::default(), limits, self.dice.bits()));
+        let mut identity = Identity::default();
+        identity.checks_logins = self.sharing.is_some();
+        identity.accounts_without_jetstream.push(IMPORTER.into());
+        let mut router = Router::new(identity, limits, self.dice.bits());
+        if let Some(sharing) = &self.sharing {
+            sharing.apply(&mut router);
+        }
+        self.routers.insert(machine, router);
     }
 
     /// Ends a machine's router, with its routes and its clients' connections.
@@ -160,6 +205,11 @@ impl Routers {
                 id,
                 b"CONNECT {\"verbose\":false,\"pedantic\":false,\"headers\":true}\r\n",
             );
+            if router.take_login(id).is_some() {
+                let mut user = User::default();
+                user.account = IMPORTER.into();
+                router.admit(now, id, Some(Arc::new(user)));
+            }
             client
                 .subscriptions
                 .iter()
