@@ -125,12 +125,12 @@ pub fn operator(input: &[u8]) {
     let (jwt, registry) = (keys.issue("OPERATOR", &text), keys.registry(""));
     checked(Operator::decode(&text));
     checked(Operator::decode(&jwt));
-    checked(registry.plan_deletions(&jwt));
-    assert!(checked(registry.plan_deletions(&text)).is_none());
+    checked(registry.plan_deletions(&jwt, now()));
+    assert!(checked(registry.plan_deletions(&text, now())).is_none());
     if let Some(record) = checked(Deletion::parse(&text)) {
         assert_eq!(Deletion::parse(&record.to_string()).as_ref(), Ok(&record));
         assert!(
-            checked(registry.plan_record(keys.get("EXPORTER").public(), record))
+            checked(registry.plan_record(now(), keys.get("EXPORTER").public(), record))
                 .flatten()
                 .is_none()
         );

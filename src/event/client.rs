@@ -93,7 +93,8 @@ pub enum ClientEvent {
         blocked: bool,
     },
     /// The names of all accounts that have JetStream, the global one included. The streams of any other
-    /// account stay, but this node runs none of their mirrors, sources and schedules.
+    /// account stay, but this node runs none of their mirrors, sources and schedules, and none of their
+    /// consumers counts as inactive.
     EnabledAccounts(Vec<String>),
     /// Replaces the node's quotas. Send it after the options, and whenever they change.
     Quotas(Box<Quotas>),

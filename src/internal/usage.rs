@@ -104,6 +104,11 @@ impl Usage {
         self.enabled.as_ref().is_some_and(|enabled| !enabled.contains(&account))
     }
 
+    /// Like [`is_disabled`](Self::is_disabled), for an account that may have no handle yet.
+    pub(crate) fn is_named_disabled(&self, name: &str) -> bool {
+        self.numbers.get(name).map_or(self.enabled.is_some(), |account| self.is_disabled(*account))
+    }
+
     /// The bytes stored on the node and by one account.
     pub fn stored(&self, account: AccountNumber) -> Stored {
         let withheld = self.withheld.get(&account.0).copied().unwrap_or(0);

@@ -12,6 +12,7 @@ use super::JetStream;
 use super::agenda::Agenda;
 use super::api::subscribe_to_api;
 use super::link::{Link, Subscriptions, account_of};
+use super::parts::Parts;
 use crate::cluster::assignments::Change;
 use crate::cluster::committed::Served;
 use crate::command::{Command, Report};
@@ -63,6 +64,15 @@ fn enable_only(groups: &mut Groups, names: &[String]) {
         groups.with(id, |group, _| {
             group.stream_mut().into_iter().for_each(|it| it.is_suspended = !it.is_suspended);
         });
+    }
+}
+
+/// Stops the inactivity of an account's consumers while it is disabled, and starts it anew afterwards.
+fn follow_enabling(account: &mut JetStream, groups: &Groups) {
+    let Parts { link, delivery, .. } = &mut account.parts;
+    if link.is_disabled != groups.usage.is_named_disabled(&link.account) {
+        link.is_disabled = !link.is_disabled;
+        delivery.restart_inactivity(groups);
     }
 }
 
@@ -222,6 +232,7 @@ impl Accounts {
         let streams = groups.assignments().into_iter().flat_map(|all| all.of_account(name));
         let changes: Vec<_> = streams.map(|(key, _)| Change::StreamAssigned(key.clone())).collect();
         self.with(groups, number, |account, groups| {
+            follow_enabling(account, groups);
             subscribe_to_api(groups, account.link());
             account.api.schedule_hand_over(groups);
             changes.iter().for_each(|change| account.follow_change(groups, change));
@@ -281,7 +292,10 @@ impl Accounts {
                 groups.memory.note_listener(part, bytes);
                 crate::groups::review_memory!(groups);
             }
-            ClientEvent::EnabledAccounts(names) => enable_only(groups, &names),
+            ClientEvent::EnabledAccounts(names) => {
+                enable_only(groups, &names);
+                self.with_each(groups, |account, groups| follow_enabling(account, groups));
+            }
             ClientEvent::OfAccount(number, event) => {
                 self.with(groups, number as usize, |account, groups| {
                     account.handle(groups, *event)

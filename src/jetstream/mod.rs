@@ -318,7 +318,10 @@ impl JetStream {
             Notice::Reported(id) => self.api.note_reported(groups, id),
             Notice::Remind(reminder) => self.api.take_reminder(groups, link, reminder),
             Notice::Usage(usage) => link.record_usage(groups, sender, usage),
-            Notice::TierUsage(tiers) => link.record_tier_usage(groups, sender, tiers),
+            Notice::TierUsage(tiers) => {
+                link.record_tier_usage(groups, sender, tiers);
+                link.review_quota(groups);
+            }
             Notice::Disconnected if groups.siblings.is_home() => {
                 self.api.note_disconnected(groups, sender);
                 if connected {

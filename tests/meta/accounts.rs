@@ -136,6 +136,24 @@ fn the_mirrors_and_schedules_of_a_disabled_account_wait_for_its_return() {
 }
 
 #[test]
+fn the_consumers_of_a_disabled_account_keep_their_interest() {
+    let mut servers = servers();
+    servers
+        .account(2)
+        .js_create(json!({ "name": "S", "num_replicas": 3, "retention": "interest" }));
+    servers.js_consumer("S", "C", json!({ "inactive_threshold": 2 * SETTLE.as_nanos() as u64 }));
+    ok(servers.js_publish("S", "x"));
+    for (names, wait) in [(&NAMES[..2], 10 * SETTLE), (&NAMES, SETTLE)] {
+        let event = ClientEvent::EnabledAccounts(names.iter().map(|name| (*name).into()).collect());
+        (0..3).for_each(|at| servers.account(0).client_event(at, event.clone()));
+        servers.wait(wait);
+    }
+    assert_eq!(messages(servers.account(2), "S"), 1);
+    servers.wait(2 * SETTLE);
+    assert_eq!(messages(&mut servers, "S"), 0);
+}
+
+#[test]
 fn a_source_that_resumes_does_not_repeat_the_copies_in_flight() {
     let mut servers = servers();
     servers.account(2).js_create(json!({ "name": "S", "num_replicas": 3 }));

@@ -35,8 +35,8 @@ pub struct Registry {
 #[derive(Clone, Debug)]
 struct Entry {
     account: Arc<Account>,
-    /// The time at which a server first got this JWT.
-    received: Time,
+    /// The time at which the first server received this JWT.
+    stamp: Time,
 }
 
 impl Registry {

@@ -284,7 +284,7 @@ impl Router {
         let has_changed = client.user().is_some_and(|old| old.permissions != user.permissions);
         let max_payload = client.limits(&self.limits).max_payload;
         let subscriptions = client.subscriptions.len();
-        let refusal = if old.is_none() && !user.is_internal && seats::is_full(self, space) {
+        let refusal = if old.is_none() && !user.is_internal && self.seats.is_full(space) {
             Some(seats::NO_SEAT)
         } else if user.max_subscriptions.is_some_and(|most| most == 0 || most < subscriptions) {
             Some(TOO_MANY_SUBSCRIPTIONS)
@@ -582,7 +582,7 @@ impl Router {
         self.memory.credits.forget_client(id);
         if has_joined {
             self.accounts.usage_mut(space).clients -= 1;
-            seats::announce(self, space);
+            seats::follow(self, space, id, false);
         }
     }
 

@@ -7,6 +7,7 @@
 
 use crate::accounts::{Accounts, Space};
 use crate::protocol::{Message, Parsed, Violation};
+use crate::seats::Seated;
 use crate::table::Members;
 
 /// Maximum size of a frame: a message of the highest `max_payload`, with its subjects and groups.
@@ -109,7 +110,7 @@ pub(crate) enum Frame<'a> {
     /// The sender's [`id`](crate::Identity::id).
     ServerId(&'a [u8]),
     /// The sender's clients in an account that has a [limit](crate::seats) on them.
-    Clients(Space, u64),
+    Clients(Space, Seated),
 }
 
 impl<'a> Frame<'a> {
@@ -181,7 +182,9 @@ impl<'a> Frame<'a> {
             Self::Credit(space, inbox) => write(16, space, 0, &[inbox]),
             Self::EndPulls(space, subject) => write(17, space, 0, &[subject]),
             Self::ServerId(id) => write(18, Space::GLOBAL, 0, &[id]),
-            Self::Clients(space, count) => write(19, space, 0, &[&count.to_le_bytes()]),
+            Self::Clients(space, Seated { count, newest }) => {
+                write(19, space, 0, &[&count.to_le_bytes(), &newest.to_le_bytes()])
+            }
             Self::Barrier(number) => write(13, Space::GLOBAL, 0, &[&number.to_le_bytes()]),
             Self::Passed(number) => write(14, Space::GLOBAL, 0, &[&number.to_le_bytes()]),
             Self::Response(Message { subject, reply, header, payload }) => {
@@ -250,7 +253,10 @@ impl<'a> Frame<'a> {
             16 => Self::Credit(space, next()?),
             17 => Self::EndPulls(space, next()?),
             18 => Self::ServerId(next()?),
-            19 => Self::Clients(space, u64::from_le_bytes(next()?.try_into().ok()?)),
+            19 => {
+                let mut number = || Some(u64::from_le_bytes(next()?.try_into().ok()?));
+                Self::Clients(space, Seated { count: number()?, newest: number()? })
+            }
             3..=9 => {
                 let message =
                     Message { subject: next()?, reply: next()?, header: next()?, payload: next()? };

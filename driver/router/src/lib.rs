@@ -54,6 +54,7 @@ mod route;
 mod router;
 mod seats;
 mod sharing;
+mod stamps;
 mod table;
 mod tenancy;
 #[cfg(test)]
@@ -77,6 +78,7 @@ pub use sharing::{
     AccountSubjects, Destination, Export, Import, Mapping, ResponseType, Sharing, SharingError,
     SharingKind,
 };
+pub use stamps::STAMP;
 pub use tenancy::Tenancy;
 
 /// The nats-server version that the router announces. Libraries enable features by it.

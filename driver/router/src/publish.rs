@@ -255,6 +255,13 @@ impl Router {
         {
             return true;
         }
+        if space == Space::System
+            && let Some(header) = &self.stamps.header(self.now, to, message.header)
+        {
+            let message = Message { header, ..message };
+            return self
+                .forward(origin, &Routed { space, to, audience: Audience::Clients, message });
+        }
         let has_jetstream = self.accounts.has_jetstream(space);
         let for_clients = Routed { space, to, audience: Audience::Clients, message };
         if has_jetstream

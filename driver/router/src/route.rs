@@ -79,7 +79,7 @@ impl Router {
         let [standard, websocket] = self.own_addresses().map(str::as_bytes);
         Frame::Address { standard, websocket }.write(&self.accounts, &mut frames);
         Frame::ServerId(self.identity.id.as_bytes()).write(&self.accounts, &mut frames);
-        for frame in seats::announcements(self) {
+        for frame in self.seats.announcements() {
             frame.write(&self.accounts, &mut frames);
         }
         Frame::Barrier(self.barrier.0).write(&self.accounts, &mut frames);
@@ -226,7 +226,7 @@ impl Router {
             Frame::ServerId(text) => {
                 self.route_mut(id).id = Some(String::from_utf8_lossy(text).into())
             }
-            Frame::Clients(space, count) => seats::note(self, id, space, count),
+            Frame::Clients(space, seated) => seats::note(self, id, space, seated),
             Frame::Barrier(number) => self.write_frame(id, &Frame::Passed(number)),
             Frame::Passed(number) => {
                 self.route_mut(id).confirmed = Some(number);

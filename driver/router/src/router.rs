@@ -33,6 +33,7 @@ use crate::pulls::{self, Pulls};
 use crate::rooms::News;
 use crate::route::MAX_ROUTE_PENDING;
 use crate::seats::Seats;
+use crate::stamps::Stamps;
 use crate::table::Table;
 use crate::trace::Traces;
 use crate::{Barrier, Identity, Limits};
@@ -99,6 +100,7 @@ pub struct Router {
     pub(crate) routes: SortedMap<String, ConnectionId>,
     pub(crate) accounts: Accounts,
     pub(crate) seats: Seats,
+    pub(crate) stamps: Stamps,
     pub(crate) has_node: bool,
     pub(crate) is_node_withdrawn: bool,
     pub(crate) holds: Holds,
@@ -142,6 +144,7 @@ impl Router {
         let mut router = Self {
             accounts: Accounts::new(),
             seats: Seats::default(),
+            stamps: Stamps::default(),
             has_node: true,
             is_node_withdrawn: false,
             holds: Holds::default(),

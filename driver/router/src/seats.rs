@@ -1,9 +1,11 @@
-//! Limits the clients of an account in the whole cluster. Upstream: `updateRemoteServer` in `accounts.go`.
+//! Limits the clients of an account in the whole cluster.
 //!
-//! Each server announces its number of clients in the accounts that have a limit. Two servers may admit a
-//! client for the last seat at once. Then each closes its newest, which may connect again.
+//! Each server announces its clients in the accounts that have a limit: their number, and the start of the
+//! newest. If there are too many, the server with the newest closes it. That happens when a limit is lowered,
+//! and when two servers have admitted a client for the last seat at once.
 
-use jetwake::sorted::SortedMap;
+use jetwake::Time;
+use jetwake::sorted::{SortedMap, SortedSet};
 
 use crate::accounts::Space;
 use crate::frame::Frame;
@@ -12,84 +14,133 @@ use crate::{ConnectionId, Router};
 
 pub(crate) const NO_SEAT: Violation = "maximum account active connections exceeded";
 
+/// One server's clients in an account.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Seated {
+    pub(crate) count: u64,
+    /// The start of the newest, in nanoseconds.
+    pub(crate) newest: u64,
+}
+
+impl Seated {
+    const NOBODY: Self = Self { count: 0, newest: 0 };
+}
+
+/// An account with a limit.
+#[derive(Debug)]
+struct Room {
+    limit: usize,
+    /// This server's clients, by their starts and numbers.
+    here: SortedSet<(Time, u64, ConnectionId)>,
+}
+
+impl Room {
+    fn seated(&self) -> Seated {
+        let newest = self.here.last().map_or(0, |(started, ..)| started.as_nanos());
+        Seated { count: self.here.len() as u64, newest }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Seats {
-    limits: SortedMap<Space, usize>,
+    rooms: SortedMap<Space, Room>,
     /// The clients behind each route, unless there are none.
-    elsewhere: SortedMap<(Space, ConnectionId), usize>,
+    elsewhere: SortedMap<(Space, ConnectionId), Seated>,
 }
 
 impl Seats {
+    fn others(&self, space: Space) -> Seated {
+        let routes = self.elsewhere.range((space, ConnectionId(0))..=(space, ConnectionId::GONE));
+        routes.fold(Seated::NOBODY, |all, (_, one)| Seated {
+            count: all.count.saturating_add(one.count),
+            newest: all.newest.max(one.newest),
+        })
+    }
+
+    pub(crate) fn is_full(&self, space: Space) -> bool {
+        let is_full = |room: &Room| {
+            self.others(space).count.saturating_add(room.here.len() as u64) >= room.limit as u64
+        };
+        self.rooms.get(&space).is_some_and(is_full)
+    }
+
+    /// The announcements for a new route.
+    pub(crate) fn announcements(&self) -> impl Iterator<Item = Frame<'static>> {
+        self.rooms.iter().map(|(space, room)| Frame::Clients(*space, room.seated()))
+    }
+
     pub(crate) fn forget_route(&mut self, id: ConnectionId) {
         self.elsewhere.retain(|(_, route), _| *route != id);
     }
-}
 
-/// The number of an account's clients in the cluster, and its limit, if it has one.
-fn occupancy(router: &Router, space: Space) -> Option<(usize, usize)> {
-    let Seats { limits, elsewhere } = &router.seats;
-    let limit = *limits.get(&space)?;
-    let routes = elsewhere.range((space, ConnectionId(0))..=(space, ConnectionId::GONE));
-    let here = router.accounts.usage(space).clients;
-    Some((routes.map(|(_, clients)| *clients).fold(here, usize::saturating_add), limit))
-}
-
-pub(crate) fn is_full(router: &Router, space: Space) -> bool {
-    occupancy(router, space).is_some_and(|(taken, limit)| taken >= limit)
-}
-
-fn frame(router: &Router, space: Space) -> Frame<'static> {
-    Frame::Clients(space, router.accounts.usage(space).clients as u64)
-}
-
-/// Tells the other servers an account's number of clients, if that has a limit.
-pub(crate) fn announce(router: &mut Router, space: Space) {
-    if router.seats.limits.contains_key(&space) {
-        router.broadcast(&frame(router, space));
+    /// The local clients that are beyond the limit, and newer than all others.
+    fn excess(&self, space: Space) -> Vec<ConnectionId> {
+        let Some(Room { limit, here }) = self.rooms.get(&space) else { return Vec::new() };
+        let others = self.others(space);
+        let excess = others.count.saturating_add(here.len() as u64).saturating_sub(*limit as u64);
+        let newest = here.iter().rev().take(excess.try_into().unwrap_or(usize::MAX));
+        newest
+            .take_while(|(started, ..)| started.as_nanos() >= others.newest)
+            .map(|(.., id)| *id)
+            .collect()
     }
 }
 
-/// The announcements for a new route.
-pub(crate) fn announcements(router: &Router) -> impl Iterator<Item = Frame<'static>> {
-    router.seats.limits.keys().map(|space| frame(router, *space))
+/// Notes that a client has joined its account, or has left it.
+pub(crate) fn follow(router: &mut Router, space: Space, id: ConnectionId, is_seated: bool) {
+    let Some(room) = router.seats.rooms.get_mut(&space) else { return };
+    let connection = &router.connections[id.0];
+    let seat = (connection.started, connection.number, id);
+    if is_seated {
+        room.here.insert(seat);
+    } else {
+        room.here.remove(&seat);
+    }
+    let frame = Frame::Clients(space, room.seated());
+    router.broadcast(&frame);
 }
 
 /// Records another server's announcement.
-pub(crate) fn note(router: &mut Router, route: ConnectionId, space: Space, clients: u64) {
-    let (elsewhere, clients) =
-        (&mut router.seats.elsewhere, clients.try_into().unwrap_or(usize::MAX));
-    let before = elsewhere.remove(&(space, route)).unwrap_or(0);
-    if clients > 0 {
-        elsewhere.insert((space, route), clients);
+pub(crate) fn note(router: &mut Router, route: ConnectionId, space: Space, seated: Seated) {
+    if seated.count > 0 {
+        router.seats.elsewhere.insert((space, route), seated);
+    } else {
+        router.seats.elsewhere.remove(&(space, route));
     }
-    if clients > before {
-        close_excess(router, space);
-    }
+    close_excess(router, space);
 }
 
 pub(crate) fn set_limits(router: &mut Router, limits: SortedMap<Space, usize>) {
-    let old = std::mem::replace(&mut router.seats.limits, limits.clone());
-    for space in old.keys().filter(|space| !limits.contains_key(space)) {
-        router.broadcast(&Frame::Clients(*space, 0));
+    let rooms = &mut router.seats.rooms;
+    let lifted: Vec<_> = rooms.extract_if(.., |space, _| !limits.contains_key(space)).collect();
+    let is_changed =
+        |(space, limit): &(Space, usize)| rooms.get(space).is_none_or(|room| room.limit != *limit);
+    let changed: SortedMap<_, _> = limits.into_iter().filter(is_changed).collect();
+    rooms.extend(
+        changed
+            .iter()
+            .map(|(space, limit)| (*space, Room { limit: *limit, here: SortedSet::new() })),
+    );
+    let open = router.connections.iter().filter(|(_, connection)| connection.closed().is_none());
+    for (id, connection) in open.take_while(|_| !changed.is_empty()) {
+        if let Some(client) = connection.client().filter(|client| client.has_joined)
+            && let Some(room) = rooms.get_mut(&client.space)
+        {
+            room.here.insert((connection.started, connection.number, ConnectionId(id)));
+        }
     }
-    for (space, _) in limits.into_iter().filter(|(space, limit)| old.get(space) != Some(limit)) {
-        announce(router, space);
-        close_excess(router, space);
+    for (space, _) in lifted {
+        router.broadcast(&Frame::Clients(space, Seated::NOBODY));
+    }
+    for space in changed.keys() {
+        let seated = router.seats.rooms.get(space).map_or(Seated::NOBODY, Room::seated);
+        router.broadcast(&Frame::Clients(*space, seated));
+        close_excess(router, *space);
     }
 }
 
 fn close_excess(router: &mut Router, space: Space) {
-    let Some((taken, limit)) = occupancy(router, space).filter(|(taken, limit)| taken > limit)
-    else {
-        return;
-    };
-    let open = router.connections().filter(|(_, connection)| connection.closed().is_none());
-    let seated = open.filter(|(_, connection)| {
-        connection.client().is_some_and(|client| client.has_joined && client.space == space)
-    });
-    let mut seated: Vec<_> = seated.map(|(id, connection)| (connection.number, id)).collect();
-    seated.sort_unstable();
-    for (_, id) in seated.into_iter().rev().take(taken - limit) {
+    for id in router.seats.excess(space) {
         router.fail(id, NO_SEAT);
     }
 }

@@ -1,5 +1,7 @@
 //! Changes accounts and ends logins while the router runs, without checking every client again.
 
+use jetwake::Time;
+
 use crate::{ConnectionId, Router, operator, seats};
 
 /// A router whose accounts or users change.
@@ -14,6 +16,12 @@ impl Tenancy<'_> {
         router.identity.accounts_without_jetstream = without_jetstream;
         router.configure_accounts();
         router.sweep();
+    }
+
+    /// Tells the router the wall time at `now`. From then on, it gives the system account's changes of JWTs
+    /// the header [`STAMP`](crate::STAMP).
+    pub fn set_wall_time(self, now: Time, wall: Time) {
+        self.0.stamps.0 = Some((wall, now));
     }
 
     /// Whether the local node has yet to subscribe to the API of the last account that it was given.

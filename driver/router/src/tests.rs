@@ -13,7 +13,7 @@ use jetwake::Time;
 use jetwake::command::ClientCommand;
 use jetwake::event::{ClientEvent, ClientMessage};
 
-use crate::{ConnectionId, Identity, Limits, Role, Router, User};
+use crate::{ConnectionId, Identity, Limits, Role, Router, Tenancy, User};
 
 const NOW: Time = Time::ZERO;
 const CONNECT: &str =
@@ -456,6 +456,37 @@ fn accounts_share_no_subject_whatever_their_numbers_on_other_nodes() {
     assert!(mesh.say(clients[5], "PUB $JS.API.INFO x 0||").contains("10039"));
     let unknown = mesh.login(2, &user_of("A"));
     assert_eq!(mesh.closed(unknown), Some("Authorization Violation"));
+}
+
+#[test]
+fn only_the_newest_clients_beyond_an_accounts_limit_are_closed() {
+    let mut mesh = Mesh::new(3, &Limits::default(), true);
+    let limit = |mesh: &mut Mesh, most| {
+        mesh.routers.iter_mut().for_each(|router| Tenancy(router).limit_connections([("B", most)]));
+        mesh.settle();
+    };
+    limit(&mut mesh, 7);
+    let join = |mesh: &mut Mesh, at: usize, second: u64| {
+        let (router, now) = (&mut mesh.routers[at], NOW + Duration::from_secs(second));
+        let id = router.accept(now, None, String::new());
+        router.receive(now, id, b"CONNECT {}\r\n");
+        router.take_login(id);
+        router.admit(now, id, Some(user_of("B").into()));
+        (at, id)
+    };
+    let mut clients =
+        Vec::from_iter((0..6).map(|number| join(&mut mesh, number % 3, number as u64)));
+    mesh.settle();
+    // Two servers give the last seat away at once.
+    clients.extend([join(&mut mesh, 2, 6), join(&mut mesh, 1, 7)]);
+    for most in [7, 4, 1] {
+        limit(&mut mesh, most);
+        let open: Vec<_> =
+            clients.iter().copied().filter(|client| mesh.closed(*client).is_none()).collect();
+        assert_eq!(open, clients[..most]);
+        let late = join(&mut mesh, 2, 9);
+        assert_eq!(mesh.closed(late), Some("maximum account active connections exceeded"));
+    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use jetwake_auth::{Applicant, ConnectOptions, Grant, Pass};
+use jetwake_auth::{Applicant, ConnectOptions, Grant, Pass, Refusal};
 use jetwake_router::{Connect, Tenancy, User};
 use tokio::task::JoinError;
 
@@ -36,6 +36,12 @@ impl Failure {
             Self::Refused(cause) => Self::RefusedByCallout { account: account.into(), cause },
             other => other,
         }
+    }
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal.to_string())
     }
 }
 
@@ -99,10 +105,13 @@ impl Admission {
         let (services, terms) =
             shared.callouts.as_ref().zip(gate.callout.as_ref()).ok_or(Failure::Unavailable)?;
         let claimed_name = applicant.claimed_name().to_owned();
-        let judge = |Answer { callout, applicant, user_key, payload }| {
-            callout.judge(wall_clock(), &applicant, user_key, &payload)
-        };
-        let mut grant = services.ask(shared, &terms.settings, applicant, judge).await?;
+        let Answer { callout, applicant, user_key, payload } =
+            services.ask(shared, &terms.settings, applicant).await?;
+        let verdict =
+            aside::compute(move || callout.judge(wall_clock(), &applicant, user_key, &payload))
+                .await?;
+        let mut grant = verdict
+            .map_err(|refusal| Failure::from(refusal).of_callout(&terms.settings.account))?;
         let account = grant.account.clone();
         if !terms.accounts.contains(&account) {
             let start: String = account.chars().take(100).collect();

@@ -7,9 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use jetwake_auth::{
-    Applicant, Callout, CalloutSettings, KeyKind, PublicKey, Refusal, SigningKey, Zone,
-};
+use jetwake_auth::{Applicant, Callout, CalloutSettings, KeyKind, PublicKey, SigningKey, Zone};
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -99,14 +97,13 @@ impl Services {
         Ok(line)
     }
 
-    /// Asks a service about a client, and judges its answer. All cryptography runs [aside].
-    pub(crate) async fn ask<T: Send + 'static>(
+    /// Asks a service about a client. All cryptography runs [aside].
+    pub(crate) async fn ask(
         &self,
         shared: &Arc<Shared>,
         settings: &CalloutSettings,
         applicant: Applicant,
-        judge: impl FnOnce(Answer) -> Result<T, Refusal> + Send + 'static,
-    ) -> Result<T, Failure> {
+    ) -> Result<Answer, Failure> {
         let Line { callout, questions } = self.line(shared, settings).await?;
         let random = random_bytes().zip(random_bytes()).ok_or(Failure::Unavailable)?;
         let (own, gate) = (Arc::clone(&callout), shared.gate());
@@ -125,7 +122,7 @@ impl Services {
             Failure::Refused(cause.to_string()).of_callout(&settings.account)
         };
         let payload = match timeout_at(deadline, exchange).await {
-            Ok(Some(response)) if response.is_no_responders => {
+            Ok(Some(response)) if response.is_no_responders() => {
                 // Libraries give up after repeated refusals, so the service gets time to reconnect.
                 sleep_until(deadline).await;
                 return Err(refuse(&format_args!(
@@ -137,9 +134,7 @@ impl Services {
             Ok(None) => return Err(Failure::Unavailable),
             Err(_) => return Err(refuse(&format_args!("no response in {timeout:?}"))),
         };
-        let verdict =
-            aside::compute(move || judge(Answer { callout, applicant, user_key, payload })).await?;
-        verdict.map_err(|refusal| refuse(&refusal))
+        Ok(Answer { callout, applicant, user_key, payload })
     }
 }
 

@@ -14,9 +14,19 @@ use crate::shared::Shared;
 pub(crate) struct Incoming {
     pub(crate) subject: String,
     pub(crate) reply: String,
+    pub(crate) header: String,
     pub(crate) payload: Vec<u8>,
+}
+
+impl Incoming {
     /// Whether it only says that a request had no receiver.
-    pub(crate) is_no_responders: bool,
+    pub(crate) fn is_no_responders(&self) -> bool {
+        self.payload.is_empty() && self.header.starts_with("NATS/1.0 503")
+    }
+
+    pub(crate) fn field(&self, name: &str) -> Option<&str> {
+        self.header.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+    }
 }
 
 pub(crate) struct InternalClient {
@@ -137,7 +147,7 @@ fn take_operation(output: &mut &[u8]) -> Option<Operation> {
         subject: subject.into(),
         reply: reply.concat(),
         payload: payload.into(),
-        is_no_responders: payload.is_empty() && header.starts_with(b"NATS/1.0 503"),
+        header: String::from_utf8_lossy(header).into(),
     }))
 }
 
@@ -151,21 +161,15 @@ mod tests {
             HMSG c 1 16 16|NATS/1.0 503|||PING|";
         let output = text.replace('|', "\r\n");
         let mut output = output.as_bytes();
-        let message = |subject: &str, reply: &str, payload: &str| {
-            let (subject, reply, is_no_responders) =
-                (subject.into(), reply.into(), payload.is_empty());
-            Operation::Message(Incoming {
-                subject,
-                reply,
-                payload: payload.into(),
-                is_no_responders,
-            })
+        let message = |fields: [&str; 4]| {
+            let [subject, reply, header, payload] = fields.map(|field| field.replace('|', "\r\n"));
+            Operation::Message(Incoming { subject, reply, header, payload: payload.into() })
         };
         let expected = [
             Operation::Other,
-            message("a", "reply", "PING\r\n"),
-            message("b", "", "hi"),
-            message("c", "", ""),
+            message(["a", "reply", "", "PING|"]),
+            message(["b", "", "NATS/1.0||", "hi"]),
+            message(["c", "", "NATS/1.0 503||", ""]),
             Operation::Ping,
         ];
         assert_eq!(Vec::from_iter(std::iter::from_fn(|| take_operation(&mut output))), expected);

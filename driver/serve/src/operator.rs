@@ -1,8 +1,8 @@
 //! Operator mode: the accounts and users are those of signed JWTs. `jetwake-auth` decides about them.
 //!
-//! Invariant: a change is on the disk before any login sees it, and it reaches the logins and the router
-//! together, under the router's lock.
+//! Invariant: a change reaches the logins and the router together, under the router's lock.
 
+mod backlog;
 mod books;
 mod directory;
 mod login;
@@ -28,7 +28,7 @@ use crate::config::operator::OperatorMode;
 use crate::error::ServeError;
 use crate::shared::{Shared, State, wall_clock};
 
-/// The longest sleep before an expiry. It limits the effect of a step of the clock.
+/// The longest time between two readings of the wall clock. It limits the effect of a step.
 const MAX_SLEEP: Duration = Duration::from_secs(10);
 /// Maximum time for which a push or a login waits for the node. `nsc` waits a second for its responses.
 const MAX_NODE_DELAY: Duration = Duration::from_millis(700);
@@ -40,6 +40,14 @@ async fn await_node(shared: &Shared) {
     let deadline = Instant::now() + MAX_NODE_DELAY;
     while shared.with(is_behind) && Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+/// Keeps the router's stamps near the wall time.
+async fn tell_time(shared: &Shared) {
+    loop {
+        shared.route(|router| Tenancy(router).set_wall_time(shared.now(), wall_clock()));
+        tokio::time::sleep(MAX_SLEEP).await;
     }
 }
 
@@ -57,6 +65,7 @@ pub(crate) struct Authority {
     /// Its holder may wait for the disk, so the threads for connections never take it.
     office: Mutex<Office>,
     pub(crate) rounds: Rounds,
+    is_clustered: bool,
 }
 
 /// What one change at a time works with.
@@ -80,6 +89,7 @@ impl Authority {
             standing: watch::Sender::new(Arc::new(standing)),
             office: Mutex::new(Office { books, roster: Roster::default() }),
             rounds: Rounds::default(),
+            is_clustered: config.is_clustered(),
         })))
     }
 
@@ -109,7 +119,11 @@ impl Authority {
 
     /// Answers the resolver's requests, and follows the clock.
     pub(crate) async fn run(self: Arc<Self>, shared: Arc<Shared>) {
-        tokio::join!(resolver::run(&shared, &self), self.follow_changes(&shared));
+        tokio::join!(
+            resolver::run(&shared, &self),
+            self.follow_changes(&shared),
+            tell_time(&shared)
+        );
     }
 
     /// Publishes the books again when an account or an activation begins or ends, and after an import.

@@ -4,11 +4,12 @@ mod cluster;
 mod issuer;
 
 use async_nats::jetstream;
+use futures_util::StreamExt;
 use nkeys::KeyPair;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use self::issuer::{Operator, User, now};
+use self::issuer::{Operator, User, admitting, now};
 use crate::support::{Run, assert_contains, eventually, jetwake, utf8};
 use crate::{REFUSED, Raw, Servers, create_orders};
 
@@ -132,10 +133,12 @@ async fn an_account_keeps_its_streams_while_it_is_expired_deleted_damaged_or_wit
     let refusal = operator.ask(address.clone(), "UPDATE", &first, 1).await;
     assert_contains(&refusal[0]["error"]["description"], "older than the account's last JWT");
 
+    let last = valid();
+    operator.change(&servers, "UPDATE", &last, 1).await;
     operator.change(&servers, "DELETE", &operator.deletion(&shop), 1).await;
     servers.kill(0);
     let path = servers.file(0, "jwt").join(format!("{}.jwt", shop.public_key()));
-    std::fs::write(&path, valid()).unwrap();
+    std::fs::write(&path, last).unwrap();
     servers.start(0, &conf, &[]).await;
     assert_eq!(user.apply(&address).await.1, REFUSED);
     servers.logs(0, "is deleted").await;
@@ -223,6 +226,53 @@ async fn the_system_accounts_own_users_push_its_first_jwt_but_replace_no_damaged
     std::fs::write(path, "damaged").unwrap();
     servers.start(0, without_preload, &[]).await;
     assert_eq!(user.apply(&servers.address(0)).await.1, REFUSED);
+}
+
+#[tokio::test]
+async fn a_revocation_applies_while_the_directory_fails_and_is_stored_later() {
+    let (mut servers, operator, shop) = (Servers::new(), Operator::new(), KeyPair::new_account());
+    let conf = operator.conf(&full(&servers, 0), &[(&shop, &operator.account(&shop, &json!({})))]);
+    servers.start(0, &conf, &[]).await;
+    let (user, address) = (User::of(&shop), servers.address(0));
+    let mut client = user.admitted(&address).await;
+    let (dir, away) = (servers.file(0, "jwt"), servers.path("away"));
+    std::fs::rename(&dir, &away).unwrap();
+    let revoking = operator.account(&shop, &user.revocation());
+    let response = operator.ask(address.clone(), "UPDATE", &revoking, 1).await;
+    assert_contains(&response[0]["error"]["description"], "a restart would undo it");
+    assert_eq!(client.line().await, REVOKED);
+    reload(&servers, &conf, "its directory lacks a change").await;
+    std::fs::rename(&away, &dir).unwrap();
+    operator.ask(address.clone(), "LIST", "", 1).await;
+    servers.kill(0);
+    servers.start(0, &conf, &[]).await;
+    assert_eq!(user.apply(&address).await.1, REFUSED);
+}
+
+#[tokio::test]
+async fn a_callout_admits_nobody_whose_sentinel_is_revoked_meanwhile() {
+    let (mut servers, operator, gate) = (Servers::new(), Operator::new(), KeyPair::new_account());
+    let (service, sentinel, address) = (User::of(&gate), User::of(&gate), servers.address(0));
+    let delegating = |mut claims: Value| {
+        claims["nats"]["authorization"] = json!({ "auth_users": [service.key.public_key()] });
+        operator.account(&gate, &claims)
+    };
+    let conf = operator.conf(&full(&servers, 0), &[(&gate, &delegating(json!({})))]);
+    servers.start(0, &format!("{conf}authorization {{ timeout: 60 }}"), &[]).await;
+    let client = service.client(&address).await;
+    let mut requests = client.subscribe("$SYS.REQ.USER.AUTH").await.unwrap();
+    client.request("$SYS.REQ.USER.INFO", "".into()).await.unwrap();
+    for (claims, expected) in [(json!({}), "PONG"), (sentinel.revocation(), REFUSED)] {
+        let respond = async {
+            let request = requests.next().await.unwrap();
+            operator.change(&servers, "UPDATE", &delegating(claims), 1).await;
+            client
+                .publish(request.reply.unwrap(), admitting(&gate, &request.payload).into())
+                .await
+                .unwrap();
+        };
+        assert_eq!(tokio::join!(sentinel.apply(&address), respond).0.1, expected);
+    }
 }
 
 #[test]

@@ -744,7 +744,7 @@ impl Dispatcher {
         let threshold = positive(config.effective_inactive_threshold())?;
         let threshold = match &self.push {
             _ if !turn.is_connected() || !self.serving => return None,
-            _ if turn.context.out.clients.is_importing => return None,
+            _ if turn.context.out.clients.is_importing || turn.link.is_disabled => return None,
             Some(push) if push.bound => return None,
             Some(_) => threshold,
             None if self.is_awaiting_acks(turn) => return None,

@@ -122,16 +122,16 @@ impl Link {
         self.review_quota(groups);
     }
 
+    /// Keeps another server's bytes in the tiers, for the next [review](Self::review_quota).
     pub(crate) fn record_tier_usage(
         &mut self,
-        groups: &mut Groups,
+        groups: &Groups,
         peer: PeerId,
         tiers: Vec<TierUsage>,
     ) {
         let others = &mut self.accounting.tiers_of_others;
         others.retain(|peer, _| groups.peers.contains_key(peer));
         others.insert(peer, tiers);
-        self.review_quota(groups);
     }
 
     /// The bytes of a tier on the other servers, in memory and in files.

@@ -147,6 +147,8 @@ pub(crate) struct Link {
     pub(super) interest: Interest,
     /// Whether the connection has too much unsent output. Deliveries, gets and backups then pause.
     pub(super) congested: bool,
+    /// Whether the account has no JetStream for now. No client can then keep its consumers active.
+    pub(super) is_disabled: bool,
     /// Whether all ack and flow control subjects name the domain and the account.
     pub(super) long_ack_subjects: bool,
     /// For each consumer, the term in which this node began to take its pulls and acks.

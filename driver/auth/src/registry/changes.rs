@@ -1,9 +1,10 @@
 //! Decides which updates and deletions of accounts a server takes, from clients and from other servers.
 //!
-//! Each account has two values that only grow, so servers that exchange them agree in the end:
+//! Each change has a *stamp*: the time at which the first server received it. All servers use that one, so
+//! they agree in the end, in whatever order they learn of the changes:
 //!
-//! * Its JWT, by the time of issue. Within one second, the one that a server has received later is newer.
-//! * The number of its deletions and restorations. The account is deleted while that is odd.
+//! * Of two JWTs, the one that was issued later counts, and within one second the one with the later stamp.
+//! * A deletion ends the account, unless it has a changed JWT with a later stamp.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,22 +19,52 @@ use crate::account::{Account, digest_of};
 use crate::key::PublicKey;
 use crate::operator::DeleteRequest;
 use crate::refusal::{Refusal, require};
+use crate::token::unix_seconds;
+
+/// The time by which another clock may be ahead. A JWT that claims a later issue counts as issued at its
+/// stamp, because it would otherwise block all updates until then.
+const MAX_SKEW: Duration = Duration::from_mins(5);
 
 /// The way in which a JWT has reached a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// A client has pushed it at this time. That restores a deleted account, unless it is the deleted JWT.
+    /// A client has pushed it, with this stamp.
     Push(Time),
-    /// A server has stored it, and had received it at this time.
+    /// A server has stored it with this stamp.
     Store(Time),
+    /// It has no stamp, as in a configuration. The time is the present.
+    Undated(Time),
+}
+
+/// A JWT's place among those of its account. The greatest counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    issued_at: i64,
+    stamp: Time,
+    digest: u128,
+}
+
+impl Rank {
+    fn of(account: &Account, stamp: Time) -> Self {
+        let is_credible = account.issued_at <= unix_seconds(stamp + MAX_SKEW);
+        let issued_at = if is_credible { account.issued_at } else { unix_seconds(stamp) };
+        Self { issued_at, stamp, digest: account.digest }
+    }
+}
+
+impl Entry {
+    fn rank(&self) -> Rank {
+        Rank::of(&self.account, self.stamp)
+    }
 }
 
 /// The record of an account's last deletion. `Display` gives one line, which [`parse`](Self::parse) reads.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Of two records, the greater counts.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Deletion {
-    /// The number of deletions and restorations so far.
-    count: u64,
-    /// The time of issue and the digest of the last JWT that the account had here.
+    stamp: Time,
+    /// The time of issue and the digest of the JWT that it has deleted. They keep that one out even if
+    /// a copy of its file has a later stamp.
     issued_at: i64,
     digest: u128,
     /// The operator's request, by which each server checks the deletion for itself.
@@ -47,12 +78,12 @@ impl Deletion {
     /// It is malformed.
     pub fn parse(line: &str) -> Result<Self, Refusal> {
         let read = || {
-            let [count, issued_at, digest, request] = line.split(' ').collect::<Vec<_>>()[..]
+            let [stamp, issued_at, digest, request] = line.split(' ').collect::<Vec<_>>()[..]
             else {
                 return None;
             };
             Some(Self {
-                count: count.parse().ok()?,
+                stamp: Time::ZERO + Duration::from_nanos(stamp.parse().ok()?),
                 issued_at: issued_at.parse().ok()?,
                 digest: u128::from_str_radix(digest, 16).ok()?,
                 request: request.into(),
@@ -61,34 +92,41 @@ impl Deletion {
         read().ok_or_else(|| Refusal::new("expected three numbers and a JWT"))
     }
 
-    /// Whether no push has restored the account since.
-    pub const fn is_in_force(&self) -> bool {
-        self.count % 2 == 1
+    fn covers(&self, jwt: Rank) -> bool {
+        jwt.stamp <= self.stamp || jwt.digest == self.digest || jwt.issued_at < self.issued_at
     }
 }
 
 impl fmt::Display for Deletion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} {:x} {}", self.count, self.issued_at, self.digest, self.request)
+        let Self { stamp, issued_at, digest, request } = self;
+        write!(f, "{} {issued_at} {digest:x} {request}", stamp.as_nanos())
     }
 }
 
 /// A change of one account.
-#[derive(Debug)]
-#[non_exhaustive]
-pub struct Change {
+#[derive(Clone, Debug)]
+pub enum Change {
+    /// It gets these claims, which have this stamp.
+    Update(Arc<Account>, Time),
+    /// It gets a record of its deletion, which ends it unless it has a later JWT.
+    Delete(PublicKey, Deletion),
+}
+
+impl Change {
     /// The account.
-    pub key: PublicKey,
-    /// Its new claims with the time at which a server first got them, if it has new ones.
-    pub claims: Option<(Arc<Account>, Time)>,
-    /// Its new record of deletions, if it has one.
-    pub deletion: Option<Deletion>,
+    pub fn key(&self) -> PublicKey {
+        match self {
+            Self::Update(account, _) => account.key,
+            Self::Delete(key, _) => *key,
+        }
+    }
 }
 
 impl Registry {
     /// Whether an operator has deleted an account, and no push has restored it.
     pub fn is_deleted(&self, key: PublicKey) -> bool {
-        self.deletions.get(&key).is_some_and(Deletion::is_in_force)
+        self.deletions.contains_key(&key) && !self.accounts.contains_key(&key)
     }
 
     /// Whether this is the present JWT of an account. Asking is much cheaper than decoding it.
@@ -106,39 +144,28 @@ impl Registry {
                 format!("iss: {} is not a key with which a trusted operator signs", account.issuer);
             return Err(Refusal::new(cause));
         }
-        let (key, present) = (account.key, self.accounts.get(&account.key));
-        let deletion = self.deletions.get(&key);
-        let is_older = account.issued_at < self.last_issue(key);
-        if present.is_some_and(|entry| entry.account.digest == account.digest) {
-            return Ok(None);
-        }
-        let (received, deletion) = match source {
-            Source::Push(now) => {
-                require(!is_older, "it is older than the account's last JWT")?;
-                check_mappings(&account)?;
-                let in_force = deletion.filter(|deletion| deletion.is_in_force());
-                if in_force.is_some_and(|deletion| deletion.digest == account.digest) {
-                    return Ok(None);
-                }
-                let restored = in_force
-                    .map(|old| Deletion { count: old.count.saturating_add(1), ..old.clone() });
-                // The clock of the server that got the last JWT may be ahead.
-                let after_last = present.map(|entry| entry.received + Duration::from_millis(1));
-                (now.max(after_last.unwrap_or(now)), restored)
-            }
-            Source::Store(received) => {
-                let order =
-                    |account: &Account, received| (account.issued_at, received, account.digest);
-                let is_outdated = present.is_some_and(|entry| {
-                    order(&account, received) < order(&entry.account, entry.received)
-                });
-                if is_older || is_outdated || self.is_deleted(key) {
-                    return Ok(None);
-                }
-                (received, None)
+        let stamp = match source {
+            Source::Push(stamp) | Source::Store(stamp) => stamp,
+            Source::Undated(now) => {
+                let seconds = u64::try_from(account.issued_at)
+                    .ok()
+                    .filter(|_| account.issued_at <= unix_seconds(now + MAX_SKEW));
+                Time::ZERO + Duration::from_secs(seconds.unwrap_or(0))
             }
         };
-        Ok(Some(Change { key, claims: Some((Arc::new(account), received)), deletion }))
+        let (rank, present) =
+            (Rank::of(&account, stamp), self.accounts.get(&account.key).map(Entry::rank));
+        let is_deleted =
+            self.deletions.get(&account.key).is_some_and(|deletion| deletion.covers(rank));
+        if present.is_some_and(|present| present.digest == rank.digest) {
+            return Ok(None);
+        }
+        let is_outdated = present.is_some_and(|present| rank < present || is_deleted);
+        if matches!(source, Source::Push(_)) {
+            require(!is_outdated, "it is older than the account's last JWT")?;
+            check_mappings(&account)?;
+        }
+        Ok((!is_outdated && !is_deleted).then(|| Change::Update(Arc::new(account), stamp)))
     }
 
     fn check_request(&self, jwt: &str) -> Result<DeleteRequest, Refusal> {
@@ -150,65 +177,74 @@ impl Registry {
         Ok(request)
     }
 
-    fn last_issue(&self, key: PublicKey) -> i64 {
-        let of_deletion = self.deletions.get(&key).map(|deletion| deletion.issued_at);
-        self.account(key).map(|account| account.issued_at).max(of_deletion).unwrap_or(i64::MIN)
+    fn is_news(&self, key: PublicKey, record: &Deletion) -> bool {
+        self.deletions.get(&key).is_none_or(|own| own < record)
     }
 
-    fn last_digest(&self, key: PublicKey) -> Option<u128> {
-        let of_deletion = self.deletions.get(&key).map(|deletion| deletion.digest);
-        self.account(key).map(|account| account.digest).or(of_deletion)
-    }
-
-    /// Plans the deletions that an operator asks for, one for each account that its request names.
+    /// Plans the deletions that an operator asks for with this stamp. Returns each account that the request
+    /// names, with its change if there is one.
     ///
     /// # Errors
     /// No trusted operator has signed the request, or it names the system account.
-    pub fn plan_deletions(&self, jwt: &str) -> Result<Vec<Change>, Refusal> {
+    pub fn plan_deletions(
+        &self,
+        jwt: &str,
+        stamp: Time,
+    ) -> Result<Vec<(PublicKey, Option<Change>)>, Refusal> {
         let request: Arc<str> = jwt.split_whitespace().collect::<String>().into();
         let delete = |key| {
-            let count = self.deletions.get(&key).map_or(0, |old| old.count) | 1;
-            let (issued_at, digest) = (self.last_issue(key), self.last_digest(key).unwrap_or(0));
-            let deletion = Deletion { count, issued_at, digest, request: Arc::clone(&request) };
-            Change { key, claims: None, deletion: Some(deletion) }
+            // A JWT with a later stamp has overtaken the request.
+            let present =
+                self.accounts.get(&key).map(Entry::rank).filter(|rank| rank.stamp <= stamp);
+            let earlier = self.deletions.get(&key).map(|old| (old.issued_at, old.digest));
+            let (issued_at, digest) = present
+                .map(|rank| (rank.issued_at, rank.digest))
+                .or(earlier)
+                .unwrap_or((i64::MIN, 0));
+            let record = Deletion { stamp, issued_at, digest, request: Arc::clone(&request) };
+            (key, self.is_news(key, &record).then_some(Change::Delete(key, record)))
         };
         Ok(self.check_request(&request)?.accounts.into_iter().map(delete).collect())
     }
 
-    /// Plans to take another server's record of deletions. Returns `None` if it is no news.
+    /// Plans to take another server's record of a deletion. Returns `None` if it is no news.
     ///
     /// # Errors
-    /// No trusted operator has asked to delete the account.
-    pub fn plan_record(&self, key: PublicKey, record: Deletion) -> Result<Option<Change>, Refusal> {
-        if record.count <= self.deletions.get(&key).map_or(0, |own| own.count) {
+    /// No trusted operator has asked to delete the account, or the record is from the future.
+    pub fn plan_record(
+        &self,
+        now: Time,
+        key: PublicKey,
+        record: Deletion,
+    ) -> Result<Option<Change>, Refusal> {
+        if !self.is_news(key, &record) {
             return Ok(None);
         }
         let request = self.check_request(&record.request)?;
         require(request.accounts.contains(&key), "the request is for other accounts")?;
-        let deletion = Some(Deletion { issued_at: self.last_issue(key), ..record });
-        Ok(Some(Change { key, claims: None, deletion }))
+        let is_credible = record.stamp <= now + MAX_SKEW
+            && record.issued_at <= unix_seconds(record.stamp + MAX_SKEW);
+        require(is_credible, "its time is in the future")?;
+        Ok(Some(Change::Delete(key, record)))
     }
 
-    /// Takes a record that this server has stored. It holds even if the key that signed it has gone.
-    pub fn load_record(&mut self, key: PublicKey, record: Deletion) {
-        self.apply(Change { key, claims: None, deletion: Some(record) });
-    }
-
-    /// Makes a change that this registry has planned.
-    pub fn apply(&mut self, Change { key, claims, deletion }: Change) {
-        if let Some((account, received)) = claims {
-            self.accounts.insert(key, Entry { account, received });
-        }
-        if let Some(mut deletion) = deletion {
-            // One request may name thousands of accounts, whose records then share its text.
-            let mut requests = self.deletions.values().map(|other| &other.request);
-            if let Some(same) = requests.find(|request| **request == deletion.request) {
-                deletion.request = Arc::clone(same);
+    /// Makes a change that this registry has planned, or takes a record that this server has stored.
+    pub fn apply(&mut self, change: Change) {
+        match change {
+            Change::Update(account, stamp) => {
+                _ = self.accounts.insert(account.key, Entry { account, stamp })
             }
-            self.deletions.insert(key, deletion);
-        }
-        if self.is_deleted(key) {
-            self.accounts.remove(&key);
+            Change::Delete(key, mut record) => {
+                // One request may name thousands of accounts, whose records then share its text.
+                let mut requests = self.deletions.values().map(|other| &other.request);
+                if let Some(same) = requests.find(|request| **request == record.request) {
+                    record.request = Arc::clone(same);
+                }
+                if self.accounts.get(&key).is_some_and(|entry| record.covers(entry.rank())) {
+                    self.accounts.remove(&key);
+                }
+                self.deletions.insert(key, record);
+            }
         }
     }
 
@@ -219,14 +255,14 @@ impl Registry {
         for (key, entry) in &self.accounts {
             buckets[usize::from(key.bytes[0])] ^= entry.account.digest as u64;
         }
-        for (key, deletion) in &self.deletions {
-            buckets[usize::from(key.bytes[0])] ^=
-                digest_of(&format!("{key} {}", deletion.count)) as u64;
+        for (key, Deletion { stamp, digest, .. }) in &self.deletions {
+            let text = format!("{key} {} {digest}", stamp.as_nanos());
+            buckets[usize::from(key.bytes[0])] ^= digest_of(&text) as u64;
         }
         buckets.into_iter().flat_map(u64::to_le_bytes).collect()
     }
 
-    /// What a server with this summary may lack. It must take the deletions first.
+    /// What a server with this summary may lack, with the deletions first.
     pub fn news_for(&self, summary: &[u8]) -> Vec<Change> {
         let own = self.summary();
         let differs = |key: &PublicKey| {
@@ -234,18 +270,10 @@ impl Registry {
             summary.get(start..start + 8) != own.get(start..start + 8)
         };
         let deletions = self.deletions.iter().filter(|(key, _)| differs(key));
-        let deletions = deletions.map(|(&key, record)| Change {
-            key,
-            claims: None,
-            deletion: Some(record.clone()),
-        });
-        let accounts =
-            self.accounts.iter().filter(|(key, _)| differs(key)).map(|(&key, entry)| Change {
-                key,
-                claims: Some((Arc::clone(&entry.account), entry.received)),
-                deletion: None,
-            });
-        deletions.chain(accounts).collect()
+        let accounts = self.accounts.iter().filter(|(key, _)| differs(key));
+        let updates =
+            accounts.map(|(_, entry)| Change::Update(Arc::clone(&entry.account), entry.stamp));
+        deletions.map(|(key, record)| Change::Delete(*key, record.clone())).chain(updates).collect()
     }
 }
 

@@ -11,7 +11,7 @@ use jetwake_auth::{
 };
 use serde_json::{Value, json};
 
-use crate::{issue, merged, now};
+use crate::{NOW, issue, merged, now};
 
 fn key(kind: KeyKind, number: u8) -> SigningKey {
     SigningKey::new(kind, &[number; 32])
@@ -52,69 +52,89 @@ fn take(registry: &mut Registry, jwt: &str, source: Source) {
     }
 }
 
+fn delete(registry: &mut Registry, account: PublicKey, stamp: Time) {
+    for (_, change) in registry.plan_deletions(&deletion(&operator(), account), stamp).unwrap() {
+        change.into_iter().for_each(|change| registry.apply(change));
+    }
+}
+
 /// Gives a server what another has for it. `jwts` has the text of each JWT by its name.
 fn compare(servers: &mut [Registry], to: usize, from: usize, jwts: &BTreeMap<String, String>) {
-    for Change { key, claims, deletion, .. } in servers[from].news_for(&servers[to].summary()) {
-        if let Some((account, received)) = claims {
-            take(&mut servers[to], &jwts[account.name()], Source::Store(received));
-        }
-        let record = deletion.map(|record| Deletion::parse(&record.to_string()).unwrap());
-        if let Some(change) =
-            record.and_then(|record| servers[to].plan_record(key, record).unwrap())
-        {
-            servers[to].apply(change);
+    for change in servers[from].news_for(&servers[to].summary()) {
+        match change {
+            Change::Update(account, stamp) => {
+                take(&mut servers[to], &jwts[account.name()], Source::Store(stamp))
+            }
+            Change::Delete(key, record) => {
+                let record = Deletion::parse(&record.to_string()).unwrap();
+                if let Some(change) = servers[to].plan_record(now(), key, record).unwrap() {
+                    servers[to].apply(change);
+                }
+            }
         }
     }
 }
 
-/// Between two changes, the server that has missed one may or may not catch up. Each change reaches a
-/// server that has all earlier ones.
+/// Each change reaches some servers, late and in any order. Three JWTs in a row share their second of issue.
 #[test]
-fn servers_that_miss_changes_end_with_the_last_one() {
+fn servers_that_miss_changes_or_get_them_late_end_with_the_last_one() {
     let account = key(KeyKind::Account, 1).public();
+    let jwt_of = |step: u64| {
+        signed(
+            &operator(),
+            account,
+            "account",
+            &json!({ "name": step.to_string(), "iat": step / 3 }),
+        )
+    };
+    let jwts: BTreeMap<_, _> = (0..8).map(|step| (step.to_string(), jwt_of(step))).collect();
     for seed in 0..100 {
         let (mut random, mut servers) = (Random::new(seed), [(); 3].map(|()| registry()));
-        let (mut jwts, mut last) = (BTreeMap::new(), None);
-        for step in 0..8 {
-            let reached =
-                [0].into_iter().chain((1..3).filter(|_| random.below(2) == 0)).collect::<Vec<_>>();
-            if random.below(3) == 0 {
-                last = None;
-                for &server in &reached {
-                    let changes = servers[server].plan_deletions(&deletion(&operator(), account));
-                    changes.unwrap().into_iter().for_each(|change| servers[server].apply(change));
-                }
-            } else {
-                let jwt = signed(
-                    &operator(),
-                    account,
-                    "account",
-                    &json!({ "name": step.to_string(), "iat": step / 3 }),
-                );
-                for &server in &reached {
-                    take(
-                        &mut servers[server],
-                        &jwt,
-                        Source::Push(Time::ZERO + Duration::from_secs(step)),
-                    );
-                }
-                last = Some(step.to_string());
-                jwts.insert(step.to_string(), jwt);
+        let is_deletion = [(); 8].map(|()| random.below(3) == 0);
+        let mut arrivals: Vec<_> =
+            (0..16).map(|number| (random.bits(), number / 2, random.below(3))).collect();
+        arrivals.sort_unstable();
+        for (_, step, server) in arrivals {
+            let (registry, stamp) =
+                (&mut servers[server], Time::ZERO + Duration::from_secs(10 + step));
+            if is_deletion[step as usize] {
+                delete(registry, account, stamp);
+            } else if let Ok(Some(change)) = registry.plan_update(
+                Account::decode(&jwts[&step.to_string()]).unwrap(),
+                Source::Push(stamp),
+            ) {
+                registry.apply(change);
             }
-            compare(&mut servers, random.below(3) as usize, random.below(3) as usize, &jwts);
+            compare(&mut servers, random.below(3), random.below(3), &jwts);
         }
         for (to, from) in [(0, 1), (0, 2), (1, 0), (2, 0)] {
             compare(&mut servers, to, from, &jwts);
         }
         for server in &servers {
-            assert_eq!(
-                server.account(account).map(|account| account.name()),
-                last.as_deref(),
-                "seed {seed}"
-            );
+            let name = server.account(account).map(|account| account.name());
+            assert_eq!(name, (!is_deletion[7]).then_some("7"), "seed {seed}");
             assert!(server.news_for(&servers[0].summary()).is_empty(), "seed {seed}");
         }
     }
+}
+
+#[test]
+fn a_jwt_from_the_future_blocks_no_update() {
+    let (account, mut registry) = (key(KeyKind::Account, 1).public(), registry());
+    let issued =
+        |seconds: u64| signed(&operator(), account, "account", &json!({ "iat": NOW + seconds }));
+    let later = |seconds| now() + Duration::from_secs(seconds);
+    take(&mut registry, &issued(86_400), Source::Push(now()));
+    take(&mut registry, &issued(1), Source::Push(later(1)));
+    take(&mut registry, &issued(86_400), Source::Undated(later(2)));
+    assert!(registry.has_jwt(account, &issued(1)));
+    // A clock that is a little ahead still orders the JWTs.
+    take(&mut registry, &issued(60), Source::Push(later(3)));
+    assert!(
+        registry
+            .plan_update(Account::decode(&issued(50)).unwrap(), Source::Push(later(70)))
+            .is_err()
+    );
 }
 
 #[test]
@@ -123,13 +143,12 @@ fn only_a_changed_jwt_restores_a_deleted_account() {
     let [first, changed] =
         ["a", "b"].map(|name| signed(&operator(), account, "account", &json!({ "name": name })));
     take(&mut registry, &first, Source::Push(now()));
-    for change in registry.plan_deletions(&deletion(&operator(), account)).unwrap() {
-        registry.apply(change);
-    }
+    let later = now() + Duration::from_secs(1);
+    delete(&mut registry, account, now());
     for (jwt, source, is_restored) in [
-        (&first, Source::Push(now()), false),
-        (&changed, Source::Store(now()), false),
-        (&changed, Source::Push(now()), true),
+        (&first, Source::Push(later), false),
+        (&changed, Source::Push(now()), false),
+        (&changed, Source::Push(later), true),
     ] {
         take(&mut registry, jwt, source);
         assert_eq!(registry.account(account).is_some(), is_restored);
@@ -150,7 +169,7 @@ fn only_a_trusted_operator_deletes_an_account_and_never_the_system_account() {
         ),
     ] {
         let record = Deletion::parse(&format!("1 0 0 {request}")).unwrap();
-        let refusal = registry().plan_record(shop, record).unwrap_err().to_string();
+        let refusal = registry().plan_record(now(), shop, record).unwrap_err().to_string();
         assert!(refusal.contains(cause), "{refusal}");
     }
 }

@@ -208,7 +208,7 @@ impl Router {
         let space = client.space;
         if !client.is_internal() && !std::mem::replace(&mut client.has_joined, true) {
             self.accounts.usage_mut(space).clients += 1;
-            seats::announce(self, space);
+            seats::follow(self, space, id, true);
             self.emit(&format!("$SYS.ACCOUNT.{}.CONNECT", self.token(space)), |it| {
                 let client = it.client_info(&it.connections[id.0]);
                 it.advisory("client_connect", json!({ "client": client }))

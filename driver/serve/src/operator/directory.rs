@@ -1,7 +1,7 @@
 //! The files of the resolver `full`. Upstream: `dirstore.go`, whose directory this one can be.
 //!
-//! `KEY.jwt` has an account's JWT. Its time of modification is the time at which a server first got it.
-//! `KEY.deletion` has a version line and the account's record of deletions, which overrides that JWT.
+//! `KEY.jwt` has an account's JWT. Its time of modification is that JWT's stamp.
+//! `KEY.deletion` has a version line and the record of the account's last deletion.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use jetwake::Time;
-use jetwake_auth::{Change, Deletion, KeyKind, PublicKey};
+use jetwake_auth::{Deletion, KeyKind, PublicKey};
 
 use crate::config::operator::FullResolver;
 
@@ -83,9 +83,9 @@ impl Directory<'_> {
         Ok(listing)
     }
 
-    /// An account's JWT, and the time at which a server first got it.
+    /// An account's JWT, and its stamp.
     pub(super) fn jwt(&self, key: PublicKey) -> io::Result<(String, Time)> {
-        read(&self.jwt_path(key)).map(|(text, received)| (text.trim().into(), received))
+        read(&self.jwt_path(key)).map(|(text, stamp)| (text.trim().into(), stamp))
     }
 
     pub(super) fn deletion(&self, key: PublicKey) -> io::Result<Deletion> {
@@ -98,24 +98,21 @@ impl Directory<'_> {
         record.ok_or_else(|| about(&path)(io::Error::new(io::ErrorKind::InvalidData, why)))
     }
 
-    /// Writes a change, with the text of its claims. A crash leaves a deleted account deleted.
-    pub(super) fn store(&self, change: &Change, jwt: &str) -> io::Result<()> {
-        if let Some((_, received)) = &change.claims {
-            self.replace(&self.jwt_path(change.key), jwt, Some(*received))?;
-        }
-        let Some(deletion) = &change.deletion else { return Ok(()) };
-        self.replace(
-            &self.path(change.key, DELETION),
-            &format!("{DELETION_VERSION}{deletion}\n"),
-            None,
-        )?;
-        let path = self.jwt_path(change.key);
-        if !deletion.is_in_force() || !path.exists() {
-            return Ok(());
-        }
+    pub(super) fn store_jwt(&self, key: PublicKey, jwt: &str, stamp: Time) -> io::Result<()> {
+        self.replace(&self.jwt_path(key), jwt, Some(stamp))
+    }
+
+    pub(super) fn store_deletion(&self, key: PublicKey, record: &Deletion) -> io::Result<()> {
+        self.replace(&self.path(key, DELETION), &format!("{DELETION_VERSION}{record}\n"), None)
+    }
+
+    /// Removes or renames the JWT of an account whose deletion is stored.
+    pub(super) fn remove_jwt(&self, key: PublicKey) -> io::Result<()> {
+        let path = self.jwt_path(key);
         let removed = match self.0.hard_delete {
+            _ if !path.exists() => Ok(()),
             true => fs::remove_file(&path),
-            false => fs::rename(&path, self.path(change.key, "jwt.deleted")),
+            false => fs::rename(&path, self.path(key, "jwt.deleted")),
         };
         removed.map_err(about(&path))
     }

@@ -22,22 +22,32 @@ pub(crate) async fn log_in(
         aside::compute(move || verify(&standing, applicant)).await??;
     let (pass, standing) =
         admit(shared, authority, &services.zone, &applicant, &credential).await?;
-    let delegating = standing
-        .registry
-        .account(credential.account())
-        .filter(|account| pass.needs_callout(account));
-    let Some((account, settings)) =
-        delegating.and_then(|account| Some((Arc::clone(account), Arc::clone(account.callout()?))))
-    else {
+    let sentinel = credential.account();
+    let delegating =
+        standing.registry.account(sentinel).filter(|account| pass.needs_callout(account));
+    let Some(settings) = delegating.and_then(|account| account.callout()).cloned() else {
         return Ok(pass);
     };
     applicant.sentinel = standing.registry.review(wall_clock(), &pass).ok();
-    let judge = move |Answer { callout, applicant, user_key, payload }| {
-        Ok((callout.judge_for(wall_clock(), &account, user_key, &payload)?, applicant))
+    let answer = services.ask(shared, &settings, applicant).await?;
+    let admit_anew = async {
+        // The sentinel and its account may have changed while the service was asked.
+        let standing = authority.standing();
+        standing.registry.review(wall_clock(), &pass).map_err(|dismissal| dismissal.cause)?;
+        let account = standing
+            .registry
+            .account(sentinel)
+            .filter(|account| account.callout() == Some(&settings));
+        let account = account
+            .cloned()
+            .ok_or_else(|| Failure::Refused("the account's authorization has changed".into()))?;
+        let Answer { callout, applicant, user_key, payload } = answer;
+        let credential =
+            aside::compute(move || callout.judge_for(wall_clock(), &account, user_key, &payload))
+                .await??;
+        admit(shared, authority, &services.zone, &applicant, &credential).await
     };
-    let (credential, applicant) = services.ask(shared, &settings, applicant, judge).await?;
-    let admitted = admit(shared, authority, &services.zone, &applicant, &credential).await;
-    admitted.map(|(pass, _)| pass).map_err(|failure| failure.of_callout(&settings.account))
+    admit_anew.await.map(|(pass, _)| pass).map_err(|failure| failure.of_callout(&settings.account))
 }
 
 /// Verifies the client's JWT. As in nats-server, the default sentinel replaces a missing or invalid one.
@@ -82,11 +92,14 @@ async fn look_up(shared: &Shared, authority: &Authority, key: PublicKey) -> Arc<
     let Some(full) = standing.mode.full.as_ref().filter(|_| !has_account(&standing)) else {
         return standing;
     };
-    if shared.route(|router| router.routed_servers().next().is_some()) {
-        let mut standings = authority.standing.subscribe();
+    if authority.is_clustered {
+        let (_preference, mut standings) =
+            (authority.rounds.prefer(key), authority.standing.subscribe());
+        // A server that has just started may yet get a route.
+        let has_routes = shared.route(|router| router.routed_servers().next().is_some());
         tokio::select! {
             () = async { drop(standings.wait_for(has_account).await) } => await_node(shared).await,
-            () = authority.rounds.await_next() => {}
+            () = authority.rounds.await_next(), if has_routes => {}
             () = tokio::time::sleep(full.timeout) => {}
         }
     }

@@ -9,18 +9,19 @@ use std::time::Duration;
 use jetwake::Time;
 use jetwake_auth::{Account, Change, Deletion, KeyKind, PublicKey};
 use jetwake_net::randomness;
-use jetwake_router::{Role, User};
+use jetwake_router::{Role, STAMP, User};
 use serde_json::{Value, json};
 
+use super::backlog::Backlog;
 use super::books::Outcome;
 use super::rounds::Schedule;
 use super::{Authority, Books, await_node};
 use crate::LOG;
 use crate::internal_client::{Incoming, InternalClient};
-use crate::shared::Shared;
+use crate::shared::{Shared, wall_clock};
 
 /// The subject of a [round](super::rounds). Each response has one line, and an empty one is the last:
-/// `jwt KEY RECEIVED JWT`, with the time in nanoseconds, or `deletion KEY RECORD`.
+/// `KEY jwt STAMP JWT`, with the stamp in nanoseconds, or `KEY deletion RECORD`.
 const SYNC: &str = "$SYS.REQ.CLAIMS.JETWAKE_SYNC";
 /// The subjects that every resolver answers, and those that only `full` does.
 const COMMON: [&str; 3] =
@@ -53,7 +54,7 @@ async fn serve(shared: &Arc<Shared>, authority: &Arc<Authority>) -> Option<()> {
     let mut user = User::default();
     user.role = Role::System;
     let client = InternalClient::connect(shared, user, &filters);
-    let mut schedule = Schedule::new(&authority.rounds);
+    let (mut schedule, mut backlog) = (Schedule::new(&authority.rounds), Backlog::default());
     loop {
         let full = authority.standing().mode.full.clone();
         let round_is_due = async {
@@ -62,7 +63,10 @@ async fn serve(shared: &Arc<Shared>, authority: &Arc<Authority>) -> Option<()> {
             full.timeout
         };
         let messages = tokio::select! {
+            biased;
             messages = client.receive() => messages?,
+            // The responses of the last round come before a new one.
+            () = std::future::ready(()), if !backlog.is_empty() => Vec::new(),
             timeout = round_is_due => {
                 // This server responds too.
                 let servers = shared.route(|router| router.routed_servers().count()) + 1;
@@ -71,11 +75,24 @@ async fn serve(shared: &Arc<Shared>, authority: &Arc<Authority>) -> Option<()> {
                 continue;
             }
         };
-        let ends = messages.iter().filter(|message| message.payload.is_empty());
-        let ends: Vec<u64> =
-            ends.filter_map(|end| end.subject.strip_prefix(&inbox)?.parse().ok()).collect();
+        let mut requests = Vec::new();
+        for message in messages {
+            match message.subject.strip_prefix(&inbox) {
+                Some(round) if message.payload.is_empty() => {
+                    backlog.ends.extend(round.parse::<u64>())
+                }
+                Some(_) => backlog.add(&message.payload),
+                None => requests.push(message),
+            }
+        }
+        // A push may be a revocation, and so never waits for other servers' accounts.
+        let lines = if requests.is_empty() {
+            backlog.take_slice(&authority.rounds.awaited_accounts())
+        } else {
+            Vec::new()
+        };
         let (own_shared, own_authority) = (Arc::clone(shared), Arc::clone(authority));
-        let work = move || handle_all(&own_shared, &own_authority, &messages);
+        let work = move || handle_all(&own_shared, &own_authority, &requests, &lines);
         let (responses, has_changed) = tokio::task::spawn_blocking(work).await.ok()?;
         if has_changed {
             await_node(shared).await;
@@ -84,7 +101,7 @@ async fn serve(shared: &Arc<Shared>, authority: &Arc<Authority>) -> Option<()> {
             client.ready().await;
             client.publish(&reply, "", "", payload.as_bytes());
         }
-        ends.into_iter().for_each(|number| schedule.note_end(number));
+        backlog.take_ends().into_iter().for_each(|number| schedule.note_end(number));
     }
 }
 
@@ -92,13 +109,23 @@ async fn serve(shared: &Arc<Shared>, authority: &Arc<Authority>) -> Option<()> {
 fn handle_all(
     shared: &Shared,
     authority: &Authority,
-    messages: &[Incoming],
+    requests: &[Incoming],
+    lines: &[(PublicKey, String)],
 ) -> (Vec<(String, String)>, bool) {
     let (mut office, mut responses) = (authority.office(), Vec::new());
-    for message in messages {
-        let payloads = Desk { shared, books: &mut office.books }.handle(message);
-        if !message.reply.is_empty() {
-            responses.extend(payloads.into_iter().map(|payload| (message.reply.clone(), payload)));
+    if let Err(why) = office.books.save_all() {
+        shared.refused_claims.log(why);
+    }
+    let mut desk = Desk { shared, books: &mut office.books };
+    for request in requests {
+        let payloads = desk.handle(request);
+        if !request.reply.is_empty() {
+            responses.extend(payloads.into_iter().map(|payload| (request.reply.clone(), payload)));
+        }
+    }
+    for (key, line) in lines {
+        if let Err(why) = desk.merge(*key, line) {
+            shared.refused_claims.log(format_args!("account {key}, from another server: {why}"));
         }
     }
     let has_changed = !office.books.changed.is_empty();
@@ -106,6 +133,10 @@ fn handle_all(
         authority.publish(shared, &mut office);
     }
     (responses, has_changed)
+}
+
+fn time_of(nanoseconds: &str) -> Option<Time> {
+    Some(Time::ZERO + Duration::from_nanos(nanoseconds.parse().ok()?))
 }
 
 struct Desk<'a> {
@@ -116,16 +147,20 @@ struct Desk<'a> {
 impl Desk<'_> {
     fn handle(&mut self, message: &Incoming) -> Vec<String> {
         let text = String::from_utf8_lossy(&message.payload);
+        // A request through an import has none.
+        let stamp = message.field(STAMP).and_then(time_of).unwrap_or_else(wall_clock);
         let keys = |books: &Books| Vec::from_iter(books.registry.accounts().map(Account::key));
         match message.subject.split('.').skip(1).collect::<Vec<_>>()[..] {
-            ["REQ", "CLAIMS", "UPDATE"] => vec![self.update(None, text.trim())],
+            ["REQ", "CLAIMS", "UPDATE"] => vec![self.update(None, text.trim(), stamp)],
             ["REQ", "ACCOUNT", name, "CLAIMS", "UPDATE"]
             | ["ACCOUNT", name, "CLAIMS", "UPDATE"] => {
-                vec![self.update(Some(name), text.trim())]
+                vec![self.update(Some(name), text.trim(), stamp)]
             }
             ["REQ", "CLAIMS", "DELETE"] => {
-                let deleted =
-                    self.books.delete(&text).map(|count| format!("deleted {count} accounts"));
+                let deleted = self
+                    .books
+                    .delete(&text, stamp)
+                    .map(|count| format!("deleted {count} accounts"));
                 vec![self.report(
                     None,
                     deleted.map_err(|why| format!("delete accounts request failed - {why}")),
@@ -155,19 +190,12 @@ impl Desk<'_> {
                     .chain([String::new()])
                     .collect()
             }
-            _ => {
-                if let Err(why) = self.merge(&text) {
-                    self.shared
-                        .refused_claims
-                        .log(format_args!("another server's account is left out: {why}"));
-                }
-                Vec::new()
-            }
+            _ => Vec::new(),
         }
     }
 
     /// `named` is the account in the request's subject, if that has one.
-    fn update(&mut self, named: Option<&str>, jwt: &str) -> String {
+    fn update(&mut self, named: Option<&str>, jwt: &str, stamp: Time) -> String {
         let account = match Account::decode(jwt) {
             Ok(account) => account,
             Err(why) => {
@@ -178,7 +206,7 @@ impl Desk<'_> {
         let name = account.key().to_string();
         let outcome = match named {
             Some(named) if named != name => Err("subject does not match jwt content".into()),
-            _ => self.books.push(account, jwt),
+            _ => self.books.push(account, jwt, stamp),
         };
         let outcome = outcome.map(String::from);
         self.report(
@@ -211,26 +239,25 @@ impl Desk<'_> {
             .to_string()
     }
 
-    fn line_of(&self, Change { key, claims, deletion, .. }: &Change) -> Option<String> {
-        match (claims, deletion) {
-            (Some((_, received)), _) => {
-                Some(format!("jwt {key} {} {}", received.as_nanos(), self.books.jwt(*key)?))
+    fn line_of(&self, change: &Change) -> Option<String> {
+        let key = change.key();
+        Some(match change {
+            Change::Update(_, stamp) => {
+                format!("{key} jwt {} {}", stamp.as_nanos(), self.books.jwt(key)?)
             }
-            (None, record) => Some(format!("deletion {key} {}", record.as_ref()?)),
-        }
+            Change::Delete(_, record) => format!("{key} deletion {record}"),
+        })
     }
 
-    /// Takes a line from another server. It skips a kind that a later release may add.
-    fn merge(&mut self, line: &str) -> Outcome<()> {
-        let [kind, name, rest] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else { return Ok(()) };
-        let key = PublicKey::parse(KeyKind::Account, name).ok_or("expected an account's key")?;
-        let merged = match (kind, rest.split_once(' ')) {
-            ("jwt", Some((received, jwt))) => {
-                self.books.merge(key, jwt, Time::ZERO + Duration::from_nanos(received.parse()?))
+    /// Takes a line from another server, without its key. It skips a kind that a later release may add.
+    fn merge(&mut self, key: PublicKey, line: &str) -> Outcome<()> {
+        match line.split_once(' ') {
+            Some(("jwt", rest)) => {
+                let (stamp, jwt) = rest.split_once(' ').unwrap_or_default();
+                self.books.merge(key, jwt, time_of(stamp).ok_or("expected a stamp")?)
             }
-            ("deletion", _) => self.books.merge_record(key, Deletion::parse(rest)?),
+            Some(("deletion", record)) => self.books.merge_record(key, Deletion::parse(record)?),
             _ => Ok(()),
-        };
-        merged.map_err(|why| format!("{key}: {why}").into())
+        }
     }
 }

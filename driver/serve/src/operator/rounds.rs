@@ -3,10 +3,13 @@
 //! In a *round*, it publishes its summary, and each server responds with what that shows it to lack. A round
 //! begins at the resolver's interval, after a route has opened, and for a login to an unknown account.
 
-use std::collections::VecDeque;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use jetwake_auth::PublicKey;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 
@@ -24,6 +27,8 @@ const REPEATS: u32 = 3;
 pub(crate) struct Rounds {
     /// Signals that a login wants a round.
     wanted: Notify,
+    /// The accounts that logins wait for, each with their number.
+    awaited: Mutex<BTreeMap<PublicKey, usize>>,
     /// Signals that a route has opened.
     routed: Notify,
     /// The number of the last round that has begun, and of the last that has ended.
@@ -36,6 +41,20 @@ impl Rounds {
         self.routed.notify_one();
     }
 
+    fn awaited(&self) -> MutexGuard<'_, BTreeMap<PublicKey, usize>> {
+        self.awaited.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn awaited_accounts(&self) -> Vec<PublicKey> {
+        self.awaited().keys().copied().collect()
+    }
+
+    /// Has an account taken before the others, for as long as the result lives.
+    pub(super) fn prefer(&self, key: PublicKey) -> Preference<'_> {
+        *self.awaited().entry(key).or_default() += 1;
+        Preference { rounds: self, key }
+    }
+
     /// Asks for a round, and waits for its end.
     pub(super) async fn await_next(&self) {
         let next = self.begun.load(Ordering::SeqCst) + 1;
@@ -45,6 +64,22 @@ impl Rounds {
 
     fn end(&self, number: u64) {
         self.ended.send_modify(|ended| *ended = number.max(*ended));
+    }
+}
+
+pub(super) struct Preference<'a> {
+    rounds: &'a Rounds,
+    key: PublicKey,
+}
+
+impl Drop for Preference<'_> {
+    fn drop(&mut self) {
+        if let Entry::Occupied(mut logins) = self.rounds.awaited().entry(self.key) {
+            *logins.get_mut() -= 1;
+            if *logins.get() == 0 {
+                logins.remove();
+            }
+        }
     }
 }
 

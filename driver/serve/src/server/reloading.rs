@@ -45,6 +45,7 @@ impl Server {
         // No push may come between this reading of the accounts and its effect.
         let mut office =
             self.shared.authority.as_ref().map(|authority| (authority, authority.office()));
+        office.iter_mut().try_for_each(|(_, office)| office.books.save_all())?;
         let books = config.operator.as_ref().map(Books::open).transpose()?;
         let identity = self.shared.with(|state| state.router.identity().clone());
         let (mut identity, limits) = self.addresses.describe(config, &gate, identity)?;
@@ -153,6 +154,7 @@ impl Server {
             self.shared.authority.as_ref().zip(config.operator.as_ref())
         {
             let mut office = authority.office();
+            office.books.save_all()?;
             office.books = Books::open(mode)?;
             office.roster.pause();
         }

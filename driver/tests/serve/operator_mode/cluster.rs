@@ -2,6 +2,7 @@
 
 use async_nats::jetstream::{self, stream};
 use nkeys::KeyPair;
+use rustix::process::Signal;
 use serde_json::json;
 
 use super::issuer::{Operator, User};
@@ -17,7 +18,7 @@ async fn start(servers: &mut Servers, operator: &Operator, index: usize) {
     start_with(servers, index, &conf).await;
 }
 
-/// Returns when a request through the first server reaches all resolvers.
+/// Returns when a request through any server reaches all resolvers.
 async fn cluster(operator: &Operator) -> Servers {
     let mut servers = Servers::new();
     certify(&servers.path("certs"), "n0 n1 n2").succeeds();
@@ -25,13 +26,13 @@ async fn cluster(operator: &Operator) -> Servers {
         start(&mut servers, operator, index).await;
     }
     let has_interest = |route: &serde_json::Value| route["subscriptions"].as_u64() >= Some(9);
-    eventually("the routes", async || {
-        let routes = servers.get(0, "/routez").await.1["routes"].take();
-        routes
-            .as_array()
-            .is_some_and(|routes| routes.iter().filter(|route| has_interest(route)).count() == 2)
-    })
-    .await;
+    for index in 0..3 {
+        eventually("the routes", async || {
+            let routes = servers.get(index, "/routez").await.1["routes"].take();
+            routes.as_array().into_iter().flatten().filter(|route| has_interest(route)).count() == 2
+        })
+        .await;
+    }
     servers
 }
 
@@ -99,6 +100,24 @@ async fn a_server_that_was_down_learns_of_each_change_and_undoes_none() {
         users[1].apply(&servers.address(1)).await.1 == "PONG"
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_paused_server_restores_no_account_that_was_deleted_after_its_push() {
+    let (operator, shop) = (Operator::new(), KeyPair::new_account());
+    let servers = cluster(&operator).await;
+    servers.process(2).signal(Signal::STOP);
+    operator.change(&servers, "UPDATE", &operator.account(&shop, &json!({})), 2).await;
+    operator.ask(servers.address(1), "DELETE", &operator.deletion(&shop), 2).await;
+    servers.process(2).signal(Signal::CONT);
+    eventually("both requests", async || {
+        let log = servers.log(2);
+        log.contains("deleted 1 accounts") && log.contains("jwt update")
+    })
+    .await;
+    for index in 0..3 {
+        assert_eq!(User::of(&shop).apply(&servers.address(index)).await.1, REFUSED);
+    }
 }
 
 #[tokio::test]

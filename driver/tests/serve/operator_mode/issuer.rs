@@ -36,6 +36,19 @@ pub(super) fn sign(key: &KeyPair, mut claims: Value, changes: &Value) -> String 
     format!("{signed}.{}", BASE64_URL_SAFE_NO_PAD.encode(key.sign(signed.as_bytes()).unwrap()))
 }
 
+/// The response by which a callout's account admits the client of a request.
+pub(super) fn admitting(account: &KeyPair, request: &[u8]) -> String {
+    let claims = BASE64_URL_SAFE_NO_PAD.decode(request.split(|byte| *byte == b'.').nth(1).unwrap());
+    let request = &serde_json::from_slice::<Value>(&claims.unwrap()).unwrap()["nats"];
+    let jwt = User::with(account, &json!({ "sub": request["user_nkey"] })).jwt;
+    let nats = json!({ "type": "authorization_response", "jwt": jwt });
+    sign(
+        account,
+        json!({ "sub": request["user_nkey"], "aud": request["server_id"]["id"], "nats": nats }),
+        &json!({}),
+    )
+}
+
 pub(super) struct Operator {
     pub(super) key: KeyPair,
     pub(super) system: KeyPair,
