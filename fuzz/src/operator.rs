@@ -78,8 +78,8 @@ impl Keys {
         let mut registry = Registry::new(trust);
         for claims in [self.fill(EXPORTER), account.into()] {
             let account = Account::decode(&self.get("OPERATOR").issue(claims.as_bytes()));
-            let planned =
-                account.and_then(|account| registry.plan_update(account, Source::Push(now())));
+            let planned = account
+                .and_then(|account| registry.plan_update(now(), account, Source::Push(now())));
             if let Some(change) = checked(planned).flatten() {
                 registry.apply(change);
             }

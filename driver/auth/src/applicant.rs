@@ -71,22 +71,20 @@ pub(crate) fn without_empty(mut object: Value) -> Value {
 }
 
 impl Applicant {
-    /// The name that the client has given as its identity, or empty.
+    /// The name that the client has given as its identity, or empty. A token is a secret, and so has a
+    /// placeholder.
     pub fn claimed_name(&self) -> &str {
-        let ConnectOptions { nkey, user, .. } = &self.connect;
-        if nkey.is_empty() { user } else { nkey }
+        let ConnectOptions { nkey, user, auth_token, .. } = &self.connect;
+        let of_sentinel = self.sentinel.as_ref().map_or("", |sentinel| &sentinel.name);
+        let of_token = if auth_token.is_empty() { "" } else { "[REDACTED]" };
+        [nkey, user, of_sentinel, of_token].into_iter().find(|name| !name.is_empty()).unwrap_or("")
     }
 
     pub(crate) fn client_info(&self) -> Value {
         let labels = self.sentinel.as_ref().and_then(|sentinel| sentinel.labels.as_deref());
-        let user = match self.claimed_name() {
-            "" if self.sentinel.is_some() => self.sentinel.as_ref().map_or("", |user| &user.name),
-            "" if !self.connect.auth_token.is_empty() => "[REDACTED]",
-            name => name,
-        };
         without_empty(json!({
             "host": self.host.map(|host| host.to_canonical().to_string()), "id": self.id,
-            "user": user, "name": self.connect.name, "kind": "Client",
+            "user": self.claimed_name(), "name": self.connect.name, "kind": "Client",
             "name_tag": labels.map(|labels| &labels.name), "tags": labels.map(|labels| &labels.tags),
             "type": if self.is_websocket { "websocket" } else { "nats" },
             "nonce": (!self.connect.sig.is_empty()).then_some(&self.nonce),

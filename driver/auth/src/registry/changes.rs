@@ -32,8 +32,22 @@ pub enum Source {
     Push(Time),
     /// A server has stored it with this stamp.
     Store(Time),
-    /// It has no stamp, as in a configuration. The time is the present.
-    Undated(Time),
+    /// It has no stamp, as in a configuration.
+    Undated,
+}
+
+impl Source {
+    /// The stamp with which a JWT counts. One from the future would keep a deletion from applying.
+    fn stamp(self, now: Time, account: &Account) -> Time {
+        match self {
+            Self::Push(stamp) | Self::Store(stamp) if stamp <= now + MAX_SKEW => stamp,
+            Self::Push(_) | Self::Store(_) => now,
+            Self::Undated if account.issued_at <= unix_seconds(now + MAX_SKEW) => {
+                Time::ZERO + Duration::from_secs(account.issued_at.max(0).unsigned_abs())
+            }
+            Self::Undated => Time::ZERO,
+        }
+    }
 }
 
 /// A JWT's place among those of its account. The greatest counts.
@@ -138,21 +152,18 @@ impl Registry {
     ///
     /// # Errors
     /// No trusted operator has signed it, or a client has pushed an outdated or unusable one.
-    pub fn plan_update(&self, account: Account, source: Source) -> Result<Option<Change>, Refusal> {
+    pub fn plan_update(
+        &self,
+        now: Time,
+        account: Account,
+        source: Source,
+    ) -> Result<Option<Change>, Refusal> {
         if self.trust.operator_of(account.issuer).is_none() {
             let cause =
                 format!("iss: {} is not a key with which a trusted operator signs", account.issuer);
             return Err(Refusal::new(cause));
         }
-        let stamp = match source {
-            Source::Push(stamp) | Source::Store(stamp) => stamp,
-            Source::Undated(now) => {
-                let seconds = u64::try_from(account.issued_at)
-                    .ok()
-                    .filter(|_| account.issued_at <= unix_seconds(now + MAX_SKEW));
-                Time::ZERO + Duration::from_secs(seconds.unwrap_or(0))
-            }
-        };
+        let stamp = source.stamp(now, &account);
         let (rank, present) =
             (Rank::of(&account, stamp), self.accounts.get(&account.key).map(Entry::rank));
         let is_deleted =

@@ -47,7 +47,9 @@ fn deletion(by: &SigningKey, account: PublicKey) -> String {
 }
 
 fn take(registry: &mut Registry, jwt: &str, source: Source) {
-    if let Some(change) = registry.plan_update(Account::decode(jwt).unwrap(), source).unwrap() {
+    if let Some(change) =
+        registry.plan_update(now(), Account::decode(jwt).unwrap(), source).unwrap()
+    {
         registry.apply(change);
     }
 }
@@ -100,6 +102,7 @@ fn servers_that_miss_changes_or_get_them_late_end_with_the_last_one() {
             if is_deletion[step as usize] {
                 delete(registry, account, stamp);
             } else if let Ok(Some(change)) = registry.plan_update(
+                now(),
                 Account::decode(&jwts[&step.to_string()]).unwrap(),
                 Source::Push(stamp),
             ) {
@@ -126,13 +129,16 @@ fn a_jwt_from_the_future_blocks_no_update() {
     let later = |seconds| now() + Duration::from_secs(seconds);
     take(&mut registry, &issued(86_400), Source::Push(now()));
     take(&mut registry, &issued(1), Source::Push(later(1)));
-    take(&mut registry, &issued(86_400), Source::Undated(later(2)));
+    take(&mut registry, &issued(86_400), Source::Undated);
     assert!(registry.has_jwt(account, &issued(1)));
+    take(&mut registry, &issued(2), Source::Store(later(86_400)));
+    delete(&mut registry, account, later(2));
+    assert!(registry.is_deleted(account));
     // A clock that is a little ahead still orders the JWTs.
     take(&mut registry, &issued(60), Source::Push(later(3)));
     assert!(
         registry
-            .plan_update(Account::decode(&issued(50)).unwrap(), Source::Push(later(70)))
+            .plan_update(now(), Account::decode(&issued(50)).unwrap(), Source::Push(later(70)))
             .is_err()
     );
 }

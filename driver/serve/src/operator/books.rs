@@ -72,7 +72,7 @@ impl Books {
         let mut books = Self::read(mode)?;
         for preload in mode.preload.iter() {
             let planned = Account::decode(&preload.jwt).and_then(|account| {
-                books.registry.plan_update(account, Source::Undated(wall_clock()))
+                books.registry.plan_update(wall_clock(), account, Source::Undated)
             });
             match planned {
                 Ok(Some(change)) => books.commit(change, &preload.jwt).map_err(unusable)?,
@@ -161,7 +161,9 @@ impl Books {
         if self.full().is_none() && self.registry.account(key).is_none() {
             return Ok("jwt update skipped");
         }
-        if let Some(change) = self.registry.plan_update(account, Source::Push(stamp))? {
+        if let Some(change) =
+            self.registry.plan_update(wall_clock(), account, Source::Push(stamp))?
+        {
             self.commit(change, jwt)?;
         }
         self.save(key)?;
@@ -178,7 +180,8 @@ impl Books {
         if self.registry.has_jwt(key, jwt) {
             return Ok(());
         }
-        let change = self.registry.plan_update(Account::decode(jwt)?, Source::Store(stamp))?;
+        let change =
+            self.registry.plan_update(wall_clock(), Account::decode(jwt)?, Source::Store(stamp))?;
         change.map_or(Ok(()), |change| self.commit(change, jwt))
     }
 
@@ -228,18 +231,17 @@ impl Books {
 
 fn load(registry: &mut Registry, directory: &Directory<'_>, key: PublicKey) -> Outcome<()> {
     let (jwt, stamp) = directory.jwt(key)?;
-    let source = if stamp < Time::ZERO + EARLIEST_STAMP {
-        Source::Undated(wall_clock())
-    } else {
-        Source::Store(stamp)
-    };
+    let source =
+        if stamp < Time::ZERO + EARLIEST_STAMP { Source::Undated } else { Source::Store(stamp) };
     let about_file =
         |why: &dyn std::fmt::Display| format!("{}: {why}", directory.jwt_path(key).display());
     let account = Account::decode(&jwt).map_err(|why| about_file(&why))?;
     if account.key() != key {
         return Err(about_file(&"found the JWT of another account").into());
     }
-    if let Some(change) = registry.plan_update(account, source).map_err(|why| about_file(&why))? {
+    if let Some(change) =
+        registry.plan_update(wall_clock(), account, source).map_err(|why| about_file(&why))?
+    {
         registry.apply(change);
     }
     Ok(())
