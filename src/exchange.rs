@@ -309,7 +309,7 @@ pub(crate) struct Findings {
     pub(crate) leader: Option<PeerId>,
     /// A sequence that the stream has reached, if that is needed.
     pub(crate) end: Option<crate::ids::Sequence>,
-    /// The subject on which to ask for those, because no replica here knows them.
+    /// The subject on which to ask for those, because no replica here knows them for certain.
     pub(crate) ask: Option<Subject>,
 }
 

@@ -114,12 +114,9 @@ pub(crate) fn inquire(groups: &Groups, link: &Link, inquiry: ChangeInquiry) -> F
         let replica = groups.assigned_stream(key).filter(|_| leader.is_some());
         let stream = replica.and_then(|id| groups.group_at(id)?.stream());
         let end = stream.filter(|_| inquiry.needs_end.is_some()).map(|own| own.index().last());
-        return Findings {
-            is_bound,
-            leader,
-            end,
-            ask: inquiry.needs_end.filter(|_| end.is_none()),
-        };
+        // A follower may lack acknowledged messages, so its end only counts if the leader does not respond.
+        let is_current = end.is_some() && leader == Some(groups.me);
+        return Findings { is_bound, leader, end, ask: inquiry.needs_end.filter(|_| !is_current) };
     };
     let replica = groups.out.subscriber(&subject).and_then(|id| groups.group_at(id));
     let leader =

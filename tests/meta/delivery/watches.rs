@@ -65,7 +65,7 @@ fn a_watch_begins_again_as_of_its_creation_within_a_second_of_the_election() {
         Case { policy: "last_per_subject", again: &[2, 3, 4, 5] },
         Case { policy: "all", again: &[1, 2, 3, 4, 5] },
     ];
-    // With five servers, the meta leader must ask for the end of the stream.
+    // With five servers, the meta leader has no replica of the stream.
     for (Case { policy, again }, servers) in cases.iter().flat_map(|case| [(case, 3), (case, 5)]) {
         for is_killed in [true, false] {
             let mut client = watching(servers, &json!({ "deliver_policy": policy }));
@@ -138,6 +138,25 @@ fn a_watch_that_was_created_without_a_leader_of_its_stream_gets_no_old_messages(
     client.servers.stop(client.leader());
     client.servers.wait(SECOND * 5);
     assert_eq!(arrived(&mut client), [3]);
+}
+
+#[test]
+fn a_watch_gets_no_old_messages_although_the_replica_of_the_meta_leader_lacked_them() {
+    let mut client = Client::new();
+    client.script("listen in.a \n wait 1000");
+    let follower = client.servers.follower("S");
+    client.servers.transfer_meta(follower);
+    client.servers.cut_off(follower, true);
+    ok(client.servers.js_publish("s.a", "data"));
+    client.servers.cut_off(follower, false);
+    assert_eq!(client.servers.stored(follower, "S"), Some(0));
+    ok(client
+        .servers
+        .js("CONSUMER.CREATE.S.C", &watch_request(&json!({ "deliver_policy": "new" }))));
+    client.script("publish a => a:2 #1 +0");
+    client.servers.stop(client.leader());
+    client.servers.wait(SECOND * 15);
+    assert_eq!(arrived(&mut client), [2]);
 }
 
 #[test]

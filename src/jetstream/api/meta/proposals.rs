@@ -225,7 +225,7 @@ impl Proposals {
         };
         let info: Option<Info> = read_json("info", info, &host.groups.config.limits).ok();
         let state = info.as_ref().and_then(|info| info.state.as_ref()).filter(|_| needs_end);
-        let end = state.map(|state| Sequence::new(state.last_seq));
+        let end = state.map(|state| Sequence::new(state.last_seq)).or(findings.end);
         let leader = info.map(|info| info.cluster.leader).filter(|name| !name.is_empty());
         host.groups.out.unsubscribe(inbox);
         change.propose(
