@@ -107,7 +107,9 @@ impl Succession {
     pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
         let Some(mut this) = group.succession.take() else { return false };
         let waited = context.now.since(this.began);
-        if group.leading.is_none() || waited >= MAX_TOTAL && this.stage == Stage::Drained {
+        let is_cancelled = this.goal == Goal::Leave && is_to_stay(group);
+        let is_overdue = waited >= MAX_TOTAL && this.stage == Stage::Drained;
+        if group.leading.is_none() || is_cancelled || is_overdue {
             return false;
         }
         let is_hopeless = !Self::can_drain(group, context);
@@ -153,6 +155,13 @@ impl Succession {
             && responsive > 0
             && responsive + 1 >= raft.members().quorum()
     }
+}
+
+/// Whether this member has not removed itself, and the group's target includes it.
+fn is_to_stay(group: &Group) -> bool {
+    let me = group.member.raft.me();
+    group.member.raft.members().contains(&me)
+        && group.wanted.as_ref().is_none_or(|target| target.members.contains(&me))
 }
 
 /// Whether the state machine has completed all requests. A consumer's dispatcher tells that itself.

@@ -75,6 +75,28 @@ fn a_stream_moves_on_request_and_returns_if_that_is_cancelled() {
 }
 
 #[test]
+fn a_leader_that_was_about_to_leave_takes_publishes_again_when_the_move_is_cancelled() {
+    let mut servers = Servers::serving(3);
+    servers.js_create(json!({ "name": "S", "num_replicas": 1 }));
+    servers.wait(SETTLE);
+    let host = servers.hosts("S")[0];
+    servers.transfer_meta(servers.others(host)[0]);
+    // Publishes are in flight when the leader unsubscribes, so it waits for them.
+    servers.write_times.insert(host, Duration::from_millis(50));
+    ok(servers.js("ACCOUNT.STREAM.MOVE.$G.S", ""));
+    let is_draining = (0..2000).any(|_| {
+        servers.wait(Duration::from_millis(5));
+        servers.client_send("S", "acks", "", "data") == 0
+    });
+    assert!(is_draining && servers.stream_leader("S") == Some(host));
+    ok(servers.js("ACCOUNT.STREAM.CANCEL_MOVE.$G.S", ""));
+    servers.wait(Duration::from_millis(500));
+    ok(servers.js_publish("S", "data"));
+    servers.wait(SETTLE);
+    assert_eq!(servers.hosts("S"), [host]);
+}
+
+#[test]
 fn a_consumer_moves_to_another_server_of_its_stream_with_its_state() {
     let mut servers = with_streams(["S"]);
     servers.js_consumer("S", "ALL", json!({}));
