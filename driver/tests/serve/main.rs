@@ -18,6 +18,7 @@ mod tls;
 mod websocket;
 
 use async_nats::jetstream::{self, stream};
+use rustix::process::Signal;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -71,6 +72,15 @@ impl Servers {
 
     async fn client(&self, index: usize) -> async_nats::Client {
         async_nats::connect(self.address(index)).await.unwrap()
+    }
+
+    /// Gives the first server a new configuration, and waits until its log has `outcome` once more.
+    async fn reload(&self, text: &str, outcome: &str) {
+        let count = || self.log(0).matches(outcome).count();
+        let before = count();
+        self.configure(0, text);
+        self.process(0).signal(Signal::HUP);
+        eventually(outcome, async || count() > before).await;
     }
 }
 

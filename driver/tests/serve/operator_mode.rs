@@ -6,7 +6,6 @@ mod issuer;
 use async_nats::jetstream;
 use futures_util::StreamExt;
 use nkeys::KeyPair;
-use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use self::issuer::{Operator, User, admitting, now};
@@ -25,14 +24,6 @@ fn full(servers: &Servers, index: usize) -> String {
 
 fn with_jetstream() -> Value {
     json!({ "nats": { "limits": { "disk_storage": -1 } } })
-}
-
-async fn reload(servers: &Servers, text: &str, outcome: &str) {
-    let count = || servers.log(0).matches(outcome).count();
-    let before = count();
-    servers.configure(0, text);
-    servers.process(0).signal(Signal::HUP);
-    eventually(outcome, async || count() > before).await;
 }
 
 async fn stored_orders(client: &async_nats::Client) -> u64 {
@@ -63,11 +54,12 @@ async fn a_reload_revokes_a_user_or_distrusts_an_operator_and_keeps_the_other_cl
     let (mut of_alice, mut of_bob) = (alice.admitted(&address).await, bob.admitted(&address).await);
     assert_eq!(servers.get(0, "/connz").await.1["total"], 2);
 
-    reload(&servers, &conf(&alice.revocation()), "Reloaded server").await;
+    servers.reload(&conf(&alice.revocation()), "Reloaded server").await;
     assert_eq!(of_alice.line().await, REVOKED);
     assert_eq!(alice.apply(&address).await.1, REFUSED);
-    reload(&servers, "", "would no longer need credentials").await;
-    reload(&servers, &operator.conf(&full(&servers, 0), &[]), "resolver: a change needs a restart")
+    servers.reload("", "would no longer need credentials").await;
+    servers
+        .reload(&operator.conf(&full(&servers, 0), &[]), "resolver: a change needs a restart")
         .await;
     of_bob.send("PING|").await;
     assert_eq!(of_bob.line().await, "PONG");
@@ -75,8 +67,7 @@ async fn a_reload_revokes_a_user_or_distrusts_an_operator_and_keeps_the_other_cl
     let mut successor = Operator::new();
     successor.system = operator.system.clone();
     let of_predecessor = operator.account(&shop, &json!({}));
-    reload(&servers, &successor.conf("MEMORY", &[(&shop, &of_predecessor)]), "Reloaded server")
-        .await;
+    servers.reload(&successor.conf("MEMORY", &[(&shop, &of_predecessor)]), "Reloaded server").await;
     assert_eq!(of_bob.line().await, ACCOUNT_ENDED);
     servers.logs(0, "is not a key with which a trusted operator signs").await;
 }
@@ -176,7 +167,7 @@ async fn accounts_keep_their_own_streams_whatever_the_order_of_their_arrival() {
     }
     let mut connected = User::of(&accounts[0]).admitted(&servers.address(0)).await;
     for text in [format!("{conf}jetstream: off"), conf] {
-        reload(&servers, &text, "Reloaded server").await;
+        servers.reload(&text, "Reloaded server").await;
     }
     for (count, client) in clients.iter().enumerate() {
         assert_eq!(stored_orders(client).await, count as u64);
@@ -241,7 +232,7 @@ async fn a_revocation_applies_while_the_directory_fails_and_is_stored_later() {
     let response = operator.ask(address.clone(), "UPDATE", &revoking, 1).await;
     assert_contains(&response[0]["error"]["description"], "a restart would undo it");
     assert_eq!(client.line().await, REVOKED);
-    reload(&servers, &conf, "its directory lacks a change").await;
+    servers.reload(&conf, "its directory lacks a change").await;
     std::fs::rename(&away, &dir).unwrap();
     operator.ask(address.clone(), "LIST", "", 1).await;
     servers.kill(0);

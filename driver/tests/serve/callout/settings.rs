@@ -5,16 +5,8 @@ use serde_json::json;
 
 use super::service::{ACCOUNTS, ISSUER, Service, authorization, start};
 use super::{ALICE, apply, ask};
-use crate::support::{Run, assert_contains, eventually, jetwake, utf8};
+use crate::support::{Run, assert_contains, jetwake, utf8};
 use crate::{REFUSED, Raw, Servers};
-
-async fn reload(servers: &Servers, text: &str, outcome: &str) {
-    let count = || servers.log(0).matches(outcome).count();
-    let before = count();
-    servers.configure(0, text);
-    servers.process(0).signal(Signal::HUP);
-    eventually(outcome, async || count() > before).await;
-}
 
 async fn admitted(servers: &Servers, service: &mut Service, account: &str) -> Raw {
     let mut client = apply(servers, ALICE).await;
@@ -33,14 +25,14 @@ async fn a_reload_keeps_a_client_unless_its_account_goes_or_the_logins_change() 
 
     let conf = format!("{ACCOUNTS}{}", authorization("")).replace("LAB {}", "NEW {}");
     let conf = conf.replace("user: neighbour,", "user: neighbour, permissions { publish: a },");
-    reload(&servers, &conf, "Reloaded server").await;
+    servers.reload(&conf, "Reloaded server").await;
     assert_eq!(of_lab.line().await, "");
     assert_eq!(ask(&mut of_app, "SUB a 1|SUB b 2|").await, "-ERR 'maximum subscriptions exceeded'");
     service.respond(&question, &question.response(json!({}))).await;
     assert_eq!(waiting.line().await, "PONG");
     let mut of_new = admitted(&servers, &mut service, "NEW").await;
 
-    reload(&servers, &conf.replace("neighbour", "lodger"), "Reloaded server").await;
+    servers.reload(&conf.replace("neighbour", "lodger"), "Reloaded server").await;
     for client in [&mut of_app, &mut waiting, &mut of_new] {
         assert_eq!(client.line().await, "");
     }
@@ -51,7 +43,7 @@ async fn a_reload_keeps_a_client_unless_its_account_goes_or_the_logins_change() 
 async fn no_mapping_renames_a_request() {
     let (servers, mut service) = start("").await;
     let accounts = ACCOUNTS.replace("AUTH {", "AUTH { mappings { '$SYS.REQ.>': 'moved.>' },");
-    reload(&servers, &format!("{accounts}{}", authorization("")), "Reloaded server").await;
+    servers.reload(&format!("{accounts}{}", authorization("")), "Reloaded server").await;
     admitted(&servers, &mut service, "APP").await;
 }
 
@@ -62,9 +54,9 @@ async fn a_reload_neither_changes_nor_removes_the_callout() {
         authorization("").replace("account: AUTH,", "").replace("timeout: 60", "timeout: 0.1");
     servers.start(0, &conf, &[]).await;
     servers.logs(0, r#"auth_callout.auth_users: there is no user "service""#).await;
-    reload(&servers, "", "would no longer need credentials").await;
+    servers.reload("", "would no longer need credentials").await;
     let changed = conf.replace("[service]", "[other]");
-    reload(&servers, &changed, "authorization.auth_callout: a change needs a restart").await;
+    servers.reload(&changed, "authorization.auth_callout: a change needs a restart").await;
     assert_eq!(apply(&servers, "").await.line().await, REFUSED);
     assert_eq!(servers.get(0, "/varz").await.1["auth_required"], true);
 }
