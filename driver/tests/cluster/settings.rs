@@ -441,7 +441,10 @@ fn sighup_applies_certificates() {
     assert_contains(info(), "stream not found");
 }
 
-const MANUAL: &str = include_str!("../../../docs/configuration.md");
+const MANUAL: &str = concat!(
+    include_str!("../../../docs/configuration.md"),
+    include_str!("../../../docs/limits.md")
+);
 
 /// The rows of the table in a section of the manual, without its header.
 fn table(section: &str) -> Vec<Vec<&'static str>> {

@@ -1,4 +1,4 @@
-//! Mirrors and sources between jetwake and a real JetStream, as `docs/migration.md` describes them.
+//! Mirrors and sources between jetwake and a real JetStream, as in `docs/node-migration.md`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::bed::nats_tool;
 use super::leaf::{Layout, Rig};
 use crate::support::{Run, assert_contains, ensure, eventually, tempdir};
 
-const PAGE: &str = include_str!("../../../docs/migration.md");
+const PAGE: &str = include_str!("../../../docs/node-migration.md");
 
 /// The page's code blocks in one language.
 fn blocks(language: &str) -> impl Iterator<Item = &'static str> {

@@ -1,4 +1,4 @@
-//! Runs each command in the table of `docs/operations.md` on `jetwake serve`, with its symptom.
+//! Runs each command in the table of `docs/troubleshooting.md` on `jetwake serve`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,7 @@ deref_to_processes!(Operator, processes);
 
 impl Operator {
     fn new(nats: PathBuf) -> Self {
-        let manual = include_str!("../../../docs/operations.md");
+        let manual = include_str!("../../../docs/troubleshooting.md");
         let rows = manual.lines().skip_while(|line| !line.starts_with("| symptom"));
         let cells = rows.map_while(|row| row.split('|').nth(2));
         let unused: BTreeSet<_> = cells.filter_map(|cell| cell.split('`').nth(1)).collect();
