@@ -155,6 +155,11 @@ impl Account {
         Some(self.limits.connections).filter(|most| *most < usize::MAX)
     }
 
+    /// Maximum leaf connections in the whole cluster, if there is a limit.
+    pub fn max_leaves(&self) -> Option<usize> {
+        Some(self.limits.leaves).filter(|most| *most < usize::MAX)
+    }
+
     /// The limits of its JetStream, if it has that.
     pub fn jetstream(&self) -> Option<&JetStreamLimits> {
         self.limits.jetstream.as_deref()

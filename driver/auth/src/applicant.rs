@@ -16,6 +16,8 @@ pub struct Applicant {
     pub host: Option<IpAddr>,
     /// Whether it has connected over WebSocket.
     pub is_websocket: bool,
+    /// Whether it is a leaf node.
+    pub is_leaf: bool,
     /// The text that the server has given it to sign, or empty.
     pub nonce: String,
     /// Its credentials.
@@ -84,9 +86,10 @@ impl Applicant {
         let labels = self.sentinel.as_ref().and_then(|sentinel| sentinel.labels.as_deref());
         without_empty(json!({
             "host": self.host.map(|host| host.to_canonical().to_string()), "id": self.id,
-            "user": self.claimed_name(), "name": self.connect.name, "kind": "Client",
+            "user": self.claimed_name(), "name": self.connect.name,
+            "kind": if self.is_leaf { "Leafnode" } else { "Client" },
             "name_tag": labels.map(|labels| &labels.name), "tags": labels.map(|labels| &labels.tags),
-            "type": if self.is_websocket { "websocket" } else { "nats" },
+            "type": (!self.is_leaf).then_some(if self.is_websocket { "websocket" } else { "nats" }),
             "nonce": (!self.connect.sig.is_empty()).then_some(&self.nonce),
         }))
     }

@@ -171,7 +171,12 @@ impl UserClaims {
 }
 
 fn check_connection_type(user: Fields<'_>, applicant: &Applicant) -> Result<(), Refusal> {
-    let own = if applicant.is_websocket { "WEBSOCKET" } else { "STANDARD" };
+    let own = match (applicant.is_leaf, applicant.is_websocket) {
+        (false, false) => "STANDARD",
+        (false, true) => "WEBSOCKET",
+        (true, false) => "LEAFNODE",
+        (true, true) => "LEAFNODE_WS",
+    };
     let types = user.texts("allowed_connection_types")?;
     let is_allowed = types.is_empty() || types.iter().any(|name| name.eq_ignore_ascii_case(own));
     require(is_allowed, &format!("allowed_connection_types: {own} is not among them"))

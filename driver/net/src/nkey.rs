@@ -23,7 +23,7 @@ pub fn public_key(nkey: &str) -> Option<[u8; 32]> {
 }
 
 /// Signs a nonce. Returns the public key and the signature, if the seed is valid.
-pub(crate) fn sign(seed: &str, nonce: &[u8]) -> Option<(String, Vec<u8>)> {
+pub fn sign(seed: &str, nonce: &[u8]) -> Option<(String, Vec<u8>)> {
     let seed = decode(seed)?;
     let ([first, second], secret) = seed.split_first_chunk()?;
     (first >> 3 == SEED_PREFIX).then_some(())?;
@@ -31,6 +31,17 @@ pub(crate) fn sign(seed: &str, nonce: &[u8]) -> Option<(String, Vec<u8>)> {
     let mut public = [&[(first << 5) | (second >> 3)], pair.public_key().as_ref()].concat();
     public.extend(NKEY_CHECKSUM.checksum(&public).to_le_bytes());
     Some((BASE32_NOPAD.encode(&public), pair.sign(nonce).as_ref().to_vec()))
+}
+
+/// The user's JWT and its seed in the text of a credentials file.
+pub fn split_credentials(text: &str) -> Option<(&str, &str)> {
+    let lines: Vec<_> = text.lines().map(str::trim).collect();
+    let is_rule = |line: &str| line.starts_with("---");
+    let sections = lines.windows(3).filter(|three| is_rule(three[0]) && is_rule(three[2]));
+    let mut values = sections
+        .map(|three| three[1])
+        .filter(|value| !value.is_empty() && !value.contains([' ', '*']));
+    values.next().zip(values.next())
 }
 
 #[cfg(test)]

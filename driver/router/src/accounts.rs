@@ -2,6 +2,7 @@
 
 use jetwake::sorted::SortedMap;
 
+use crate::seats::Guest;
 use crate::{Identity, Traffic};
 
 /// Maximum accounts that only other nodes have named.
@@ -26,12 +27,28 @@ impl Space {
 pub(crate) struct Usage {
     /// The open connections that have logged in.
     pub(crate) clients: usize,
+    pub(crate) leaves: usize,
     pub(crate) subscriptions: usize,
     pub(crate) slow_consumers: u64,
     pub(crate) from_clients: Traffic,
     pub(crate) to_clients: Traffic,
     pub(crate) from_routes: Traffic,
     pub(crate) to_routes: Traffic,
+    pub(crate) from_leaves: Traffic,
+    pub(crate) to_leaves: Traffic,
+}
+
+impl Usage {
+    pub(crate) const fn has_connections(&self) -> bool {
+        self.clients + self.leaves > 0
+    }
+
+    pub(crate) const fn count_mut(&mut self, guest: Guest) -> &mut usize {
+        match guest {
+            Guest::Client => &mut self.clients,
+            Guest::Leaf => &mut self.leaves,
+        }
+    }
 }
 
 #[derive(Debug, Default)]

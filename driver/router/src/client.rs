@@ -15,22 +15,24 @@ use serde_json::json;
 use crate::access::{Role, User};
 use crate::accounts::Space;
 use crate::connection::{ConnectionId, Peer};
+use crate::leaves::{self, Leaf};
 use crate::listener::Terms;
 use crate::policy::{Policy, Responses};
 use crate::protocol::{AUTHORIZATION, Connect, MALFORMED, Operation, Parsed, Violation, parse};
 use crate::router::Orphan;
+use crate::seats::{Guest, Venue};
 use crate::table::{Key, Subscription};
 use crate::{Identity, Limits, NATS_VERSION, Router, seats};
 
 /// The queue group of JetStream's own subscriptions, which clients may not join.
-const SYSTEM_QUEUE: &[u8] = b"_sys_";
+pub(crate) const SYSTEM_QUEUE: &[u8] = b"_sys_";
 const TOO_MANY_CLIENTS: Violation = "maximum connections exceeded";
-const TOO_MANY_SUBSCRIPTIONS: Violation = "maximum subscriptions exceeded";
+pub(crate) const TOO_MANY_SUBSCRIPTIONS: Violation = "maximum subscriptions exceeded";
 const EXPIRED: Violation = "User Authentication Expired";
 /// The libraries know these errors by their beginning.
 const NO_ROOM_FOR_CLIENT: Violation =
     "maximum connections exceeded: the memory budget (max_memory) has no room";
-const NO_ROOM_FOR_SUBSCRIPTION: &str =
+pub(crate) const NO_ROOM_FOR_SUBSCRIPTION: &str =
     "maximum subscriptions exceeded: the memory budget (max_memory) has no room";
 /// The subscriptions that a client may have however full the memory is, so that it can still remove data.
 const MIN_SUBSCRIPTIONS: usize = 4;
@@ -56,10 +58,11 @@ pub struct Client {
     pub(crate) policy: Option<Arc<Policy>>,
     pub(crate) space: Space,
     login: Login,
-    door: Door,
+    pub(crate) door: Door,
+    pub(crate) leaf: Option<Box<Leaf>>,
     /// Whether the client has had its first `PONG`, and may get further `INFO`s.
     is_established: bool,
-    unanswered_pings: u32,
+    pub(crate) unanswered_pings: u32,
     /// Whether the client has logged in, and counts for its account.
     pub(crate) has_joined: bool,
     /// Whether the client has sent a message that a stream may have taken.
@@ -79,6 +82,11 @@ pub(crate) enum Door {
     Local,
     /// It is the [server's own](User::is_internal).
     Internal,
+    /// It is another server.
+    Leaf {
+        is_websocket: bool,
+        is_dialled: bool,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,8 +101,8 @@ enum Login {
 
 impl Client {
     /// The limits that apply to this client, given the server's.
-    fn limits<'a>(&self, configured: &'a Limits) -> Cow<'a, Limits> {
-        if matches!(self.door, Door::Standard | Door::WebSocket) {
+    pub(crate) fn limits<'a>(&self, configured: &'a Limits) -> Cow<'a, Limits> {
+        if matches!(self.door, Door::Standard | Door::WebSocket | Door::Leaf { .. }) {
             let own = self.user().map(|user| (user.max_payload, user.max_subscriptions));
             let (payload, subscriptions) = own.unwrap_or_default();
             if payload.or(subscriptions).is_none() {
@@ -127,17 +135,40 @@ impl Client {
         self.door == Door::Internal
     }
 
+    pub(crate) const fn is_dialled(&self) -> bool {
+        matches!(self.door, Door::Leaf { is_dialled: true, .. })
+    }
+
+    /// The connections among which it counts.
+    pub(crate) const fn venue(&self) -> Venue {
+        let guest =
+            if matches!(self.door, Door::Leaf { .. }) { Guest::Leaf } else { Guest::Client };
+        Venue { space: self.space, guest }
+    }
+
+    pub(crate) fn subscription_count(&self) -> usize {
+        self.leaf.as_ref().map_or(self.subscriptions.len(), |leaf| leaf.entries.len())
+    }
+
+    /// The kind of connection, as events name it.
+    pub(crate) const fn kind(&self) -> &'static str {
+        if self.leaf.is_some() { "Leafnode" } else { "Client" }
+    }
+
     pub(crate) const fn request_check(&mut self) {
         self.login = Login::Due;
     }
 
     /// The client's protocol, as monitoring names it.
-    pub(crate) const fn kind(&self) -> &'static str {
+    pub(crate) const fn protocol(&self) -> &'static str {
         if self.is_websocket { "websocket" } else { "nats" }
     }
 
-    pub(crate) const fn takes_info(&self) -> bool {
-        self.is_established && self.connect.protocol >= 1
+    pub(crate) fn takes_info(&self) -> bool {
+        match &self.leaf {
+            Some(leaf) => leaf.has_joined(),
+            None => self.is_established && self.connect.protocol >= 1,
+        }
     }
 
     /// What monitoring shows of a client that has left.
@@ -148,6 +179,7 @@ impl Client {
         Self {
             connect,
             policy: self.policy.clone(),
+            leaf: None,
             nonce,
             subscriptions,
             responses,
@@ -161,7 +193,7 @@ impl Client {
     }
 }
 
-fn memory(key: &Key, sid: &[u8]) -> usize {
+pub(crate) fn memory(key: &Key, sid: &[u8]) -> usize {
     let tokens = key.subject.split(|byte| *byte == b'.').take(33).count();
     SUBSCRIPTION_BYTES
         + tokens * TOKEN_BYTES
@@ -178,6 +210,13 @@ fn subscription_violation(subject: &[u8], queue: &[u8]) -> String {
     let queue =
         if queue.is_empty() { String::new() } else { format!(" using queue {}", quoted(queue)) };
     format!("Permissions Violation for Subscription to {}{queue}", quoted(subject))
+}
+
+/// Keeps a line for the driver's log, unless too many wait.
+pub(crate) fn note_for_log(router: &mut Router, text: impl FnOnce() -> String) {
+    if router.denials.len() < MAX_DENIALS {
+        router.denials.push(text());
+    }
 }
 
 impl Router {
@@ -198,9 +237,10 @@ impl Router {
         nonce: String,
         door: Door,
     ) -> ConnectionId {
-        let is_websocket = door == Door::WebSocket;
-        let Terms { checks_logins, reserves_operations, auth_timeout, ping_interval } =
-            self.terms(is_websocket);
+        let is_websocket = matches!(door, Door::WebSocket | Door::Leaf { is_websocket: true, .. });
+        let is_leaf = matches!(door, Door::Leaf { .. });
+        let Terms { checks_logins, reserves_operations, auth_timeout, ping_interval, .. } =
+            self.terms(door);
         let role = if reserves_operations { Role::Application } else { Role::Unrestricted };
         let anyone = || Arc::new(Policy::new(Arc::new(User { role, ..User::default() })));
         let client = Client {
@@ -212,6 +252,7 @@ impl Router {
             space: Space::GLOBAL,
             login: Login::Expected,
             door,
+            leaf: is_leaf.then(Box::default),
             is_established: false,
             unanswered_pings: 0,
             has_joined: false,
@@ -227,14 +268,15 @@ impl Router {
         if door == Door::Internal {
             return id;
         }
-        self.counters.clients += 1;
-        self.counters.total_clients += 1;
-        if self.counters.clients > self.limits.max_connections && door != Door::Local {
+        self.leaves.sockets += usize::from(is_leaf);
+        self.counters.clients += usize::from(!is_leaf);
+        self.counters.total_clients += u64::from(!is_leaf);
+        if self.counters.clients > self.limits.max_connections && door != Door::Local && !is_leaf {
             self.fail(id, TOO_MANY_CLIENTS);
         } else if self.memory.refuses_clients() {
             self.fail(id, NO_ROOM_FOR_CLIENT);
         }
-        self.memory.count_connections(self.counters.clients);
+        self.memory.count_connections(self.counters.clients + self.leaves.sockets);
         self.sweep();
         id
     }
@@ -283,8 +325,9 @@ impl Router {
         };
         let has_changed = client.user().is_some_and(|old| old.permissions != user.permissions);
         let max_payload = client.limits(&self.limits).max_payload;
-        let subscriptions = client.subscriptions.len();
-        let refusal = if old.is_none() && !user.is_internal && self.seats.is_full(space) {
+        let (subscriptions, venue) =
+            (client.subscription_count(), Venue { space, ..client.venue() });
+        let refusal = if old.is_none() && !user.is_internal && self.seats.is_full(venue) {
             Some(seats::NO_SEAT)
         } else if user.max_subscriptions.is_some_and(|most| most == 0 || most < subscriptions) {
             Some(TOO_MANY_SUBSCRIPTIONS)
@@ -319,11 +362,15 @@ impl Router {
         if self.connections[id.0].client().is_some_and(is_news) {
             self.write_info(id);
         }
-        self.report_login(id);
+        self.set_timer(id, Some(now + self.terms_of(id).ping_interval));
+        if venue.guest == Guest::Leaf {
+            leaves::admit(self, id, has_changed);
+        } else {
+            self.report_login(id);
+        }
         if old.is_none() {
             self.write_ok(id);
         }
-        self.set_timer(id, Some(now + self.terms_of(id).ping_interval));
         self.wake(id);
         self.receive(now, id, &[]);
         self.sweep();
@@ -332,7 +379,8 @@ impl Router {
     /// Applies new settings, and has the credentials of every client checked again.
     pub fn reconfigure(&mut self, identity: Identity, limits: Limits) {
         let is_news = (&identity.advertise, &identity.websocket, limits.max_payload)
-            != (&self.identity.advertise, &self.identity.websocket, self.limits.max_payload);
+            != (&self.identity.advertise, &self.identity.websocket, self.limits.max_payload)
+            || identity.leaves.advertise != self.identity.leaves.advertise;
         (self.identity, self.limits) = (identity, limits);
         self.memory.set_budget(&self.limits);
         if is_news {
@@ -342,14 +390,14 @@ impl Router {
         let mut counted = 0;
         for id in self.client_ids() {
             let client = self.client_mut(id);
-            let is_counted = !client.is_internal();
+            let is_counted = !client.is_internal() && client.leaf.is_none();
             counted += usize::from(is_counted);
             if client.login != Login::Expected || client.policy.is_some() {
                 client.login = Login::Due;
                 self.wake(id);
             }
             let is_over =
-                |it: &Client| it.subscriptions.len() > it.limits(&self.limits).max_subscriptions;
+                |it: &Client| it.subscription_count() > it.limits(&self.limits).max_subscriptions;
             if is_counted && counted > self.limits.max_connections {
                 self.fail(id, TOO_MANY_CLIENTS);
             } else if self.connections[id.0].client().is_some_and(is_over) {
@@ -380,6 +428,9 @@ impl Router {
     pub(crate) fn write_info(&mut self, id: ConnectionId) {
         let (identity, connection) = (&self.identity, &self.connections[id.0]);
         let Some(client) = connection.client() else { return };
+        if client.leaf.is_some() {
+            return leaves::write_info(self, id);
+        }
         let urls = self.connect_urls();
         let max_payload = client.limits(&self.limits).max_payload.min(self.limits.max_payload);
         let mut info = json!({
@@ -411,13 +462,16 @@ impl Router {
     }
 
     pub(crate) fn client_timer(&mut self, id: ConnectionId) {
-        let (ping_interval, ping_max) = (self.terms_of(id).ping_interval, self.limits.ping_max);
+        let Terms { ping_interval, ping_max, .. } = self.terms_of(id);
         let connection = &self.connections[id.0];
         let (now, due) = (self.now, connection.last_input + ping_interval);
         let is_unread = !connection.wants_input();
         let client = self.client_mut(id);
         if client.policy.is_none() && client.login == Login::Expected {
             return self.fail(id, "Authentication Timeout");
+        }
+        if client.is_dialled() && !client.has_joined {
+            return self.fail(id, crate::router::STALE);
         }
         if client.user().and_then(|user| user.expires).is_some_and(|expires| expires <= now) {
             return self.fail(id, EXPIRED);
@@ -576,13 +630,18 @@ impl Router {
             self.table.subscriptions[subscription].connection = ConnectionId::GONE;
             self.orphans.push(Orphan::Subscription(subscription));
         }
-        let Client { space, has_joined, door, .. } = *self.client_mut(id);
-        self.counters.clients -= usize::from(door != Door::Internal);
-        self.memory.count_connections(self.counters.clients);
+        let client = self.client_mut(id);
+        let (venue, has_joined, door) = (client.venue(), client.has_joined, client.door);
+        match door {
+            Door::Leaf { .. } => leaves::forget(self, id),
+            Door::Internal => {}
+            _ => self.counters.clients -= 1,
+        }
+        self.memory.count_connections(self.counters.clients + self.leaves.sockets);
         self.memory.credits.forget_client(id);
         if has_joined {
-            self.accounts.usage_mut(space).clients -= 1;
-            seats::follow(self, space, id, false);
+            *self.accounts.usage_mut(venue.space).count_mut(venue.guest) -= 1;
+            seats::follow(self, venue, id, false);
         }
     }
 
@@ -598,9 +657,12 @@ impl Router {
         if let Some(client) = connection.client().filter(|_| self.denials.len() < MAX_DENIALS) {
             let (user, account) =
                 (client.user().map_or("", |it| &it.name), self.accounts.name(client.space));
+            let who = match &client.leaf {
+                Some(leaf) => format!("on the leaf connection to {:?}", leaf.name),
+                None => format!("by user {user:?}"),
+            };
             let cid = connection.number;
-            self.denials
-                .push(format!("{} by user {user:?} of account {account:?}, cid {cid}", text()));
+            self.denials.push(format!("{} {who} of account {account:?}, cid {cid}", text()));
         }
     }
 

@@ -183,8 +183,9 @@ impl Router {
         let is_congested =
             |it: ConnectionId| self.connections.get(it.0).is_some_and(|it| it.is_congested);
         let entry = &self.table.entries[id];
-        let mut clients = entry.clients.iter().map(|it| self.table.subscriptions[*it].connection);
-        let here = clients.all(is_congested) && imports::are_congested(self, id);
+        let clients = entry.clients.iter().map(|it| self.table.subscriptions[*it].connection);
+        let here = clients.chain(entry.local_leaves()).all(is_congested)
+            && imports::are_congested(self, id);
         let everywhere = here
             && entry.has_clients()
             && entry

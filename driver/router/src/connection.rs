@@ -126,7 +126,7 @@ impl Connection {
             && !self.client().is_some_and(Client::is_waiting)
     }
 
-    /// The client, unless this is a route.
+    /// The client, unless this is a route. A leaf connection is a client too.
     pub fn client(&self) -> Option<&Client> {
         match &self.peer {
             Peer::Client(client) => Some(client),
@@ -152,7 +152,7 @@ impl Connection {
     /// The number of subscriptions that the other side has.
     pub fn subscriptions(&self) -> usize {
         match &self.peer {
-            Peer::Client(client) => client.subscriptions.len(),
+            Peer::Client(client) => client.subscription_count(),
             Peer::Route(route) => route.entries.len(),
         }
     }

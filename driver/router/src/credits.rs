@@ -188,6 +188,7 @@ pub(crate) fn ask(
         return credits.ready.push_back(ask);
     };
     let clients = entry.clients.iter().map(|id| table.subscriptions[*id].connection);
+    let clients = clients.chain(entry.local_leaves());
     let open =
         clients.filter(|id| connections.get(id.0).is_some_and(|client| client.closed.is_none()));
     let mut routes = entry.routes.iter().map(|(id, _)| *id).filter(|_| route.is_none());

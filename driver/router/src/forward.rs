@@ -14,6 +14,7 @@ use crate::congestion::Wait;
 use crate::connection::{ConnectionId, Peer};
 use crate::frame::{Audience, Frame, Leg, Order, Routed};
 use crate::holds::keep_for_client;
+use crate::leaves::{self, Interest, Provenance, Side};
 use crate::output::SHARED_FROM;
 use crate::protocol::{Message, write_head};
 use crate::pulls;
@@ -60,6 +61,7 @@ enum Receiver {
     Node,
     /// A route, and whether the other node's JetStream gets the message.
     Route(ConnectionId, bool),
+    Leaf(ConnectionId),
 }
 
 /// A message that is being forwarded.
@@ -68,11 +70,14 @@ struct Transit<'a> {
     routed: &'a Routed<'a>,
     /// The number of the connection that must not get it.
     publisher: u64,
+    provenance: Provenance,
     is_received: bool,
     /// The node and the routes get one copy however many of their subscriptions match.
     for_node: bool,
     /// Each route with its queue groups.
     routes: Vec<(ConnectionId, Vec<u8>)>,
+    /// The leaf connections, each as often as it has an entry that gets the message.
+    leaves: Vec<(ConnectionId, usize)>,
     /// The payload, once clients share it.
     payload: Option<Bytes>,
 }
@@ -80,6 +85,99 @@ struct Transit<'a> {
 /// Whether a message is a consumer's, which has another subject than the one that it is sent to.
 pub(crate) fn is_delivery(Routed { to, message, .. }: &Routed<'_>) -> bool {
     !std::ptr::eq(*to, message.subject) && *to != message.subject
+}
+
+fn is_from_jetstream(router: &Router, routed: &Routed<'_>) -> bool {
+    routed.audience == Audience::Clients
+        && (router.accounts.has_jetstream(routed.space) || is_delivery(routed))
+}
+
+/// Counts JetStream's output for a client or leaf connection, and shares a large payload.
+#[inline]
+fn prepare_copy(
+    router: &mut Router,
+    id: ConnectionId,
+    is_from_jetstream: bool,
+    transit: &mut Transit<'_>,
+) {
+    let message = transit.routed.message;
+    if is_from_jetstream {
+        let exempt = &mut router.connections[id.0].exempt;
+        let line = message.subject.len() + message.reply.len() + 32;
+        *exempt = MAX_EXEMPT.min(*exempt + line + message.size());
+    }
+    if message.payload.len() >= SHARED_FROM && transit.payload.is_none() {
+        transit.payload = Some(Bytes::copy_from_slice(message.payload));
+    }
+}
+
+/// Whether the message may take a route.
+fn may_cross(router: &Router, route: ConnectionId, transit: &Transit<'_>) -> bool {
+    matches!(transit.origin.leg(), None | Some(Leg::Back))
+        && !transit.provenance.is_confined
+        && router.connection(route).is_some_and(|route| route.closed.is_none())
+}
+
+/// How much speaks against the subscribers behind a leaf connection of any server. `None` rules them out.
+fn leaf_drawback(
+    router: &Router,
+    entry: usize,
+    interest: &Interest,
+    transit: &Transit<'_>,
+) -> Option<usize> {
+    let Transit { routed, provenance, publisher, .. } = *transit;
+    if interest.side == Side::Route {
+        let may_go = routed.audience != Audience::Nodes
+            && interest.origin != provenance.origin
+            && may_cross(router, interest.via, transit);
+        return may_go
+            .then(|| router.drawback(entry, Receiver::Route(interest.via, false), transit))?;
+    }
+    let queue = &router.table.entries[entry].key.queue;
+    let connection = leaves::may_take(router, interest, routed, queue, provenance)?;
+    (connection.number != publisher).then_some(usize::from(connection.is_congested))
+}
+
+/// Picks the members behind one leaf connection, by their weight, for a group that has none in the cluster.
+fn pick_leaf(
+    router: &mut Router,
+    group: &[usize],
+    transit: &Transit<'_>,
+) -> Option<(usize, Receiver)> {
+    let (mut best, mut least, mut total) = (None, usize::MAX, 0);
+    for &entry in group {
+        for position in 0..router.table.entries[entry].leaves.len() {
+            let interest = router.table.entries[entry].leaves[position];
+            let drawback = leaf_drawback(router, entry, &interest, transit);
+            let Some(drawback) = drawback.filter(|drawback| *drawback <= least) else { continue };
+            let weight = u64::from(interest.weight);
+            total = if drawback < least { weight } else { total + weight };
+            least = drawback;
+            if total == weight || router.random.bits() % total < weight {
+                best = Some((entry, interest));
+            }
+        }
+    }
+    best.map(|(entry, Interest { via, side, .. })| match side {
+        Side::Route => (entry, Receiver::Route(via, false)),
+        Side::Spoke | Side::Hub => (entry, Receiver::Leaf(via)),
+    })
+}
+
+/// Sends each chosen leaf connection one copy, with its queue groups.
+fn send_to_leaves(router: &mut Router, transit: &mut Transit<'_>) {
+    let (mut chosen, is_from_jetstream) =
+        (take(&mut transit.leaves), is_from_jetstream(router, transit.routed));
+    chosen.sort_unstable();
+    for entries in chosen.chunk_by(|one, other| one.0 == other.0) {
+        let names = entries.iter().map(|(_, entry)| &router.table.entries[*entry].key.queue);
+        let names = names.filter(|name| !name.is_empty());
+        let queues: Vec<u8> = names.flat_map(|name| name.iter().chain(b" ")).copied().collect();
+        prepare_copy(router, entries[0].0, is_from_jetstream, transit);
+        leaves::send(router, entries[0].0, transit.routed, &queues, transit.payload.as_ref());
+    }
+    chosen.clear();
+    transit.leaves = chosen;
 }
 
 impl Router {
@@ -102,14 +200,29 @@ impl Router {
         let (is_received, for_node, routes) = Default::default();
         let payload = if let Origin::Node(payload) = origin { payload.cloned() } else { None };
         let publisher = origin.trail().next().unwrap_or(0);
-        let mut transit =
-            Transit { origin, routed, publisher, is_received, for_node, routes, payload };
+        let (provenance, leaves) =
+            (Provenance::of(self, &origin, routed.space), take(&mut self.leaves.chosen));
+        let mut transit = Transit {
+            origin,
+            routed,
+            publisher,
+            provenance,
+            is_received,
+            for_node,
+            routes,
+            leaves,
+            payload,
+        };
         let plain = matched.partition_point(|it| self.table.entries[*it].key.queue.is_empty());
         if matches!(origin.leg(), None | Some(Leg::First | Leg::DryRun)) {
             matched[..plain].iter().for_each(|entry| self.give_to_all(*entry, &mut transit));
         }
         self.give_to_groups(&matched[plain..], &mut transit);
         self.matched = matched;
+        if !transit.leaves.is_empty() {
+            send_to_leaves(self, &mut transit);
+        }
+        self.leaves.chosen = take(&mut transit.leaves);
         // A request has lost its domain before its checks. JetStream would take any other for one too.
         if transit.for_node && self.without_domain(routed.to).is_none() {
             let trace = self.traces.current.as_mut();
@@ -166,7 +279,8 @@ impl Router {
         };
         self.accounts.usage_mut(transit.routed.space).to_routes.add(transit.routed.message.size());
         self.count_sent(id, transit.routed.message.size());
-        let order = Order { leg, queues, trail, hop: hop.as_bytes() };
+        let order =
+            Order { leg, queues, trail, hop: hop.as_bytes(), origin: transit.provenance.origin };
         self.write_frame(id, &Frame::Message(*transit.routed, order));
     }
 
@@ -177,6 +291,14 @@ impl Router {
         for position in 0..self.table.entries[entry].routes.len() {
             if let (receiver, 1..) = self.route_of(entry, position, transit) {
                 self.give(receiver, entry, transit);
+            }
+        }
+        for position in 0..self.table.entries[entry].leaves.len() {
+            let interest = self.table.entries[entry].leaves[position];
+            if interest.side != Side::Route
+                && leaf_drawback(self, entry, &interest, transit).is_some()
+            {
+                self.give(Receiver::Leaf(interest.via), entry, transit);
             }
         }
         for position in 0..self.clients_of(entry, transit).len() {
@@ -195,7 +317,9 @@ impl Router {
             while let Some(first) = entries.first() {
                 let queue = |entry: &usize| &self.table.entries[*entry].key.queue;
                 let count = entries.iter().take_while(|it| queue(it) == queue(first)).count();
-                self.give_to_one(&entries[..count], transit);
+                if !transit.provenance.has_queues || self.leaves.is_for_queue(queue(first)) {
+                    self.give_to_one(&entries[..count], transit);
+                }
                 entries = &entries[count..];
             }
             return;
@@ -210,13 +334,13 @@ impl Router {
             }
         }
         if !unserved.is_empty() && !order.trail.is_empty() && order.leg != Leg::Back {
-            let order = Order { leg: Leg::Back, queues: &unserved, trail: order.trail, hop: b"" };
+            let order = Order { leg: Leg::Back, queues: &unserved, hop: b"", ..order };
             self.write_frame(from, &Frame::Message(*transit.routed, order));
         }
     }
 
     fn give_to_one(&mut self, group: &[usize], transit: &mut Transit<'_>) -> bool {
-        let picked = self.pick(group, transit);
+        let picked = self.pick(group, transit).or_else(|| pick_leaf(self, group, transit));
         picked.map(|(entry, receiver)| self.give(receiver, entry, transit)).is_some()
     }
 
@@ -224,10 +348,14 @@ impl Router {
     fn route_of(&self, entry: usize, position: usize, transit: &Transit<'_>) -> (Receiver, u64) {
         let ((id, members), audience) =
             (self.table.entries[entry].routes[position], transit.routed.audience);
-        let clients = if audience == Audience::Nodes { 0 } else { members.clients };
+        let clients = match audience {
+            Audience::Nodes => 0,
+            _ if self.table.entries[entry].key.queue.is_empty() => members.clients,
+            // The members behind its spokes come last.
+            _ => members.direct,
+        };
         let node = members.node && audience != Audience::Clients;
-        let may_cross = matches!(transit.origin.leg(), None | Some(Leg::Back))
-            && self.connections.get(id.0).is_some_and(|it| it.closed.is_none());
+        let may_cross = may_cross(self, id, transit);
         (
             Receiver::Route(id, node),
             if may_cross { u64::from(clients) + u64::from(node) } else { 0 },
@@ -312,7 +440,7 @@ impl Router {
     fn drawback(&self, entry: usize, receiver: Receiver, transit: &Transit<'_>) -> Option<usize> {
         match receiver {
             Receiver::Subscription(id) => self.admits(id, transit).ok().map(usize::from),
-            Receiver::Node => Some(0),
+            Receiver::Node | Receiver::Leaf(_) => Some(0),
             Receiver::Route(id, _) => {
                 let (route, mut members) =
                     (&self.connections[id.0], self.table.entries[entry].routes.iter());
@@ -354,9 +482,8 @@ impl Router {
     }
 
     fn give(&mut self, receiver: Receiver, entry: usize, transit: &mut Transit<'_>) {
-        let Routed { space, audience, message, .. } = *transit.routed;
-        let is_from_jetstream = audience == Audience::Clients
-            && (self.accounts.has_jetstream(space) || is_delivery(transit.routed));
+        let Routed { space, message, .. } = *transit.routed;
+        let is_from_jetstream = is_from_jetstream(self, transit.routed);
         transit.is_received = true;
         let id = match receiver {
             Receiver::Node => return transit.for_node = true,
@@ -366,17 +493,12 @@ impl Router {
                     return;
                 }
                 let id = self.table.subscriptions[subscription].connection;
-                if is_from_jetstream {
-                    let (exempt, line) = (
-                        &mut self.connections[id.0].exempt,
-                        message.subject.len() + message.reply.len() + 32,
-                    );
-                    *exempt = MAX_EXEMPT.min(*exempt + line + message.size());
-                }
-                if message.payload.len() >= SHARED_FROM && transit.payload.is_none() {
-                    transit.payload = Some(Bytes::copy_from_slice(message.payload));
-                }
+                prepare_copy(self, id, is_from_jetstream, transit);
                 self.deliver(subscription, message, transit.payload.as_ref());
+                id
+            }
+            Receiver::Leaf(id) => {
+                transit.leaves.push((id, entry));
                 id
             }
             Receiver::Route(id, for_node) => {
@@ -441,7 +563,7 @@ impl Router {
         self.counters.received.add(bytes);
     }
 
-    fn count_sent(&mut self, id: ConnectionId, bytes: usize) {
+    pub(crate) fn count_sent(&mut self, id: ConnectionId, bytes: usize) {
         self.connections[id.0].sent.add(bytes);
         self.counters.sent.add(bytes);
     }

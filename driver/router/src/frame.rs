@@ -6,8 +6,9 @@
 //! own and begin with the name.
 
 use crate::accounts::{Accounts, Space};
+use crate::leaves::ClusterId;
 use crate::protocol::{Message, Parsed, Violation};
-use crate::seats::Seated;
+use crate::seats::{Guest, Seated, Venue};
 use crate::table::Members;
 
 /// Maximum size of a frame: a message of the highest `max_payload`, with its subjects and groups.
@@ -59,6 +60,8 @@ pub(crate) struct Order<'a> {
     pub(crate) trail: &'a [u8],
     /// The receiver's place in the message's trace; empty if it is not traced.
     pub(crate) hop: &'a [u8],
+    /// The cluster behind a leaf connection that has published the message, and so must not get it.
+    pub(crate) origin: ClusterId,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -68,6 +71,7 @@ pub(crate) enum Frame<'a> {
     Address {
         standard: &'a [u8],
         websocket: &'a [u8],
+        leaves: &'a [u8],
     },
     /// The sender's subscribers of a subject and queue group.
     Interest {
@@ -75,6 +79,14 @@ pub(crate) enum Frame<'a> {
         subject: &'a [u8],
         queue: &'a [u8],
         members: Members,
+    },
+    /// The subscribers among those in one cluster of the sender's spokes. It follows the `Interest`.
+    LeafInterest {
+        space: Space,
+        subject: &'a [u8],
+        queue: &'a [u8],
+        origin: ClusterId,
+        weight: u32,
     },
     Message(Routed<'a>, Order<'a>),
     /// A monitoring request.
@@ -109,8 +121,8 @@ pub(crate) enum Frame<'a> {
     EndPulls(Space, &'a [u8]),
     /// The sender's [`id`](crate::Identity::id).
     ServerId(&'a [u8]),
-    /// The sender's clients in an account that has a [limit](crate::seats) on them.
-    Clients(Space, Seated),
+    /// The sender's clients or leaf connections in an account that has a [limit](crate::seats) on them.
+    Seated(Venue, Seated),
 }
 
 impl<'a> Frame<'a> {
@@ -118,6 +130,7 @@ impl<'a> Frame<'a> {
     pub(crate) const fn space(&self) -> Space {
         match *self {
             Self::Interest { space, .. }
+            | Self::LeafInterest { space, .. }
             | Self::Message(Routed { space, .. }, _)
             | Self::Request(space, _) => space,
             _ => Space::System,
@@ -143,20 +156,25 @@ impl<'a> Frame<'a> {
         };
         match *self {
             Self::Ping => write(0, Space::GLOBAL, 0, &[]),
-            Self::Address { standard, websocket } => {
-                write(1, Space::GLOBAL, 0, &[standard, websocket])
+            Self::Address { standard, websocket, leaves } => {
+                let count = if leaves.is_empty() { 2 } else { 3 };
+                write(1, Space::GLOBAL, 0, &[standard, websocket, leaves][..count])
             }
             Self::Interest { space, subject, queue, members } => {
-                write(
-                    2,
-                    space,
-                    u8::from(members.node) | u8::from(members.are_congested) << 1,
-                    &[subject, queue, &members.clients.to_le_bytes()],
-                );
+                let Members { clients, direct, node, are_congested } = members;
+                let fields = [subject, queue, &clients.to_le_bytes(), &direct.to_le_bytes()];
+                let count = if direct == clients { 3 } else { 4 };
+                write(2, space, u8::from(node) | u8::from(are_congested) << 1, &fields[..count]);
             }
+            Self::LeafInterest { space, subject, queue, origin, weight } => write(
+                20,
+                space,
+                0,
+                &[subject, queue, &origin.0.to_le_bytes(), &weight.to_le_bytes()],
+            ),
             Self::Message(
                 Routed { space, to, audience, message },
-                Order { leg, queues, trail, hop },
+                Order { leg, queues, trail, hop, origin },
             ) => {
                 let Message { subject, reply, header, payload } = message;
                 let to = if to == subject { &[] } else { to };
@@ -165,8 +183,13 @@ impl<'a> Frame<'a> {
                     Audience::All => 1,
                     Audience::Nodes => 3,
                 };
-                let fields = [subject, reply, header, payload, to, queues, trail, hop];
-                let count = if trail.is_empty() && hop.is_empty() { 6 } else { 8 };
+                let cluster = &origin.0.to_le_bytes();
+                let fields = [subject, reply, header, payload, to, queues, trail, hop, cluster];
+                let count = match origin == ClusterId::default() {
+                    true if trail.is_empty() && hop.is_empty() => 6,
+                    true => 8,
+                    false => 9,
+                };
                 write(leg as u8, space, flags, &fields[..count]);
             }
             Self::Request(space, Message { subject, reply, header, payload }) => {
@@ -182,8 +205,9 @@ impl<'a> Frame<'a> {
             Self::Credit(space, inbox) => write(16, space, 0, &[inbox]),
             Self::EndPulls(space, subject) => write(17, space, 0, &[subject]),
             Self::ServerId(id) => write(18, Space::GLOBAL, 0, &[id]),
-            Self::Clients(space, Seated { count, newest }) => {
-                write(19, space, 0, &[&count.to_le_bytes(), &newest.to_le_bytes()])
+            Self::Seated(Venue { space, guest }, Seated { count, newest }) => {
+                let kind = if guest == Guest::Client { 19 } else { 21 };
+                write(kind, space, 0, &[&count.to_le_bytes(), &newest.to_le_bytes()])
             }
             Self::Barrier(number) => write(13, Space::GLOBAL, 0, &[&number.to_le_bytes()]),
             Self::Passed(number) => write(14, Space::GLOBAL, 0, &[&number.to_le_bytes()]),
@@ -224,16 +248,22 @@ impl<'a> Frame<'a> {
         };
         let (kind, node) = (kind & !NAMED, flags & 2 != 0);
         Some(match kind {
-            1 => Self::Address { standard: next()?, websocket: next().unwrap_or_default() },
+            1 => Self::Address {
+                standard: next()?,
+                websocket: next().unwrap_or_default(),
+                leaves: next().unwrap_or_default(),
+            },
             2 => {
                 let (subject, queue) = (next()?, next()?);
                 let clients = u32::from_le_bytes(next()?.try_into().ok()?);
+                let direct = next().and_then(|field| field.try_into().ok()).map(u32::from_le_bytes);
                 Self::Interest {
                     space,
                     subject,
                     queue,
                     members: Members {
                         clients,
+                        direct: direct.unwrap_or(clients).min(clients),
                         node,
                         are_congested: flags & 4 != 0 && clients > 0,
                     },
@@ -253,10 +283,18 @@ impl<'a> Frame<'a> {
             16 => Self::Credit(space, next()?),
             17 => Self::EndPulls(space, next()?),
             18 => Self::ServerId(next()?),
-            19 => {
+            19 | 21 => {
+                let guest = if kind == 19 { Guest::Client } else { Guest::Leaf };
                 let mut number = || Some(u64::from_le_bytes(next()?.try_into().ok()?));
-                Self::Clients(space, Seated { count: number()?, newest: number()? })
+                Self::Seated(Venue { space, guest }, Seated { count: number()?, newest: number()? })
             }
+            20 => Self::LeafInterest {
+                space,
+                subject: next()?,
+                queue: next()?,
+                origin: ClusterId(u64::from_le_bytes(next()?.try_into().ok()?)),
+                weight: u32::from_le_bytes(next()?.try_into().ok()?),
+            },
             3..=9 => {
                 let message =
                     Message { subject: next()?, reply: next()?, header: next()?, payload: next()? };
@@ -273,9 +311,10 @@ impl<'a> Frame<'a> {
                     .find(|it| *it as u8 == kind)?;
                 let (queues, trail, hop) =
                     (next()?, next().unwrap_or_default(), next().unwrap_or_default());
+                let origin = next().and_then(|field| field.try_into().ok()).map(u64::from_le_bytes);
                 Self::Message(
                     Routed { space, to, audience, message },
-                    Order { leg, queues, trail, hop },
+                    Order { leg, queues, trail, hop, origin: ClusterId(origin.unwrap_or(0)) },
                 )
             }
             _ => Self::Ping,

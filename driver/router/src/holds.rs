@@ -137,7 +137,9 @@ pub(crate) fn keep_for_client(router: &mut Router, routed: &Routed<'_>) -> bool 
     let client = router.congestion.pressure.client;
     let Some(id) = client.filter(|_| !router.holds.all.is_empty()) else { return false };
     let sender = Some((id, router.connections[id.0].number));
-    let is_kept = !router.traces.is_dry_run() && router.holds.keep(routed, sender);
+    // Each server has its own copy of a hub's message, and would pass that to the successor.
+    let may_wait = !router.traces.is_dry_run() && !router.leaves.is_confined();
+    let is_kept = may_wait && router.holds.keep(routed, sender);
     if is_kept && router.holds.bytes >= router.memory.queue_mark(Part::Requests, HIGH_MARK) {
         router.congestion.pressure.wait = Some(Wait::Holds);
     }

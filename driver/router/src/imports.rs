@@ -18,11 +18,14 @@ use jetwake::FilterTree;
 use jetwake::sorted::SortedMap;
 
 pub(crate) use self::replies::{
-    Replies, expire, forget_requests, note_lost_interest, redeem, reply_for_traces,
+    PREFIX as REPLY_PREFIX, Replies, expire, forget_requests, note_lost_interest, redeem,
+    reply_for_traces,
 };
-pub(crate) use self::requests::{Requester, is_service};
+pub(crate) use self::requests::{INFO as REQUEST_INFO, Requester, is_for_jetstream, is_service};
 use self::shadows::Shadows;
-pub(crate) use self::shadows::{Links, are_congested, follow, review_shadows};
+pub(crate) use self::shadows::{
+    Links, are_congested, follow, originals_of, review_shadows, shadows_of,
+};
 use crate::Router;
 use crate::accounts::Space;
 use crate::forward::{Origin, is_delivery};
@@ -106,15 +109,33 @@ impl Sharing {
         }
         (router.imports.bridges, router.imports.members) = (bridges, members);
         shadows::rebuild(router);
+        crate::leaves::refresh(router);
         router.sweep();
     }
+}
+
+/// The filters under which an account imports services or maps subjects.
+pub(crate) fn entrances(router: &Router, space: Space) -> impl Iterator<Item = &str> {
+    let is_own_service = move |bridge: &&Bridge| {
+        bridge.importer == space && bridge.grant.kind == SharingKind::Service
+    };
+    let services = router.imports.bridges.iter().filter(is_own_service);
+    let mapped = router.imports.mappings(space).into_iter().flat_map(Mappings::sources);
+    services.map(|bridge| bridge.grant.rename.local()).chain(mapped)
+}
+
+/// Whether the current message has passed a service import, as a request or as a response.
+pub(crate) fn has_crossed(router: &Router) -> bool {
+    !router.imports.path.is_empty()
 }
 
 /// Applies an account's mappings to a subject.
 #[inline]
 pub(crate) fn map(router: &mut Router, space: Space, subject: &[u8]) -> Option<Mapped> {
-    let mappings = router.imports.mappings(space)?;
-    mappings.select(subject, &router.identity.cluster, &mut router.random)
+    let mappings = router.imports.mappings(space);
+    mappings
+        .and_then(|mappings| mappings.select(subject, &router.identity.cluster, &mut router.random))
+        .or_else(|| crate::leaves::with_default_domain(router, space, subject))
 }
 
 /// Passes a message that is published on this server to the other accounts that it concerns. Returns

@@ -1,8 +1,8 @@
 //! The server side of the NATS client protocol, and the routing of messages between the nodes of a
 //! cluster, as a state machine without I/O or a clock.
 //!
-//! A [`Router`] has three kinds of neighbours: NATS clients, the routers of the other nodes (over
-//! *routes*), and its own node's JetStream. A driver passes it the bytes that arrive and the node's
+//! A [`Router`] has four kinds of neighbours: NATS clients, the routers of the other nodes (over
+//! *routes*), other clusters (over [leaf connections](Leafnodes)), and its own node's JetStream. A driver passes it the bytes that arrive and the node's
 //! commands, and takes the bytes to write and the node's events.
 //!
 //! * Each subscription gets one copy, and each queue group one in the whole cluster.
@@ -39,6 +39,7 @@ mod gets;
 mod holds;
 mod imports;
 mod intake;
+mod leaves;
 mod listener;
 mod mappings;
 mod memory;
@@ -69,6 +70,7 @@ pub use barrier::Barrier;
 pub use client::Client;
 pub use connection::{Connection, ConnectionId, Traffic};
 pub use departure::Departure;
+pub use leaves::{Greeting, Leaf, LeafSettings, Leafnodes, Remote};
 pub use listener::Listener;
 pub use memory::Accounting;
 pub use operator::Request;
@@ -125,6 +127,8 @@ pub struct Identity {
     pub tls_available: bool,
     /// The listener for WebSocket clients, if there is one.
     pub websocket: Option<Listener>,
+    /// The settings for leaf connections.
+    pub leaves: LeafSettings,
 }
 
 /// The limits on clients. Those that nats-server has too have its names and defaults.

@@ -6,7 +6,8 @@ use std::time::Duration;
 use jetwake::Time;
 use serde_json::Value;
 
-use crate::{ConnectionId, Identity, Limits, Router};
+use crate::client::Door;
+use crate::{ConnectionId, Identity, LeafSettings, Limits, Router};
 
 /// The settings that each listener has for itself. The fields are those of [`Identity`] and [`Limits`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,15 +43,16 @@ pub(crate) struct Terms {
     pub(crate) reserves_operations: bool,
     pub(crate) auth_timeout: Duration,
     pub(crate) ping_interval: Duration,
+    pub(crate) ping_max: u32,
 }
 
 impl Terms {
     const fn new(
         identity: &Identity,
-        &Limits { auth_timeout, ping_interval, .. }: &Limits,
+        &Limits { auth_timeout, ping_interval, ping_max, .. }: &Limits,
     ) -> Self {
         let Identity { checks_logins, reserves_operations, .. } = *identity;
-        Self { checks_logins, reserves_operations, auth_timeout, ping_interval }
+        Self { checks_logins, reserves_operations, auth_timeout, ping_interval, ping_max }
     }
 }
 
@@ -63,16 +65,26 @@ impl Router {
         address: Option<SocketAddr>,
         nonce: String,
     ) -> ConnectionId {
-        self.add_client(now, address, nonce, crate::client::Door::WebSocket)
+        self.add_client(now, address, nonce, Door::WebSocket)
     }
 
-    pub(crate) fn terms(&self, is_websocket: bool) -> Terms {
-        let websocket = self.identity.websocket.as_ref().filter(|_| is_websocket);
-        websocket.map_or_else(|| Terms::new(&self.identity, &self.limits), |it| it.terms)
+    pub(crate) fn terms(&self, door: Door) -> Terms {
+        let LeafSettings { auth_timeout, ping_interval, ping_max, .. } = self.identity.leaves;
+        match (door, &self.identity.websocket) {
+            (Door::Leaf { .. }, _) => Terms {
+                checks_logins: true,
+                reserves_operations: true,
+                auth_timeout,
+                ping_interval,
+                ping_max,
+            },
+            (Door::WebSocket, Some(websocket)) => websocket.terms,
+            _ => Terms::new(&self.identity, &self.limits),
+        }
     }
 
     pub(crate) fn terms_of(&self, id: ConnectionId) -> Terms {
-        self.terms(self.connections[id.0].client().is_some_and(|it| it.is_websocket))
+        self.terms(self.connections[id.0].client().map_or(Door::Standard, |client| client.door))
     }
 
     /// Sets the fields of an `INFO` that depend on the listener. Upstream: `generateClientInfoJSON`.

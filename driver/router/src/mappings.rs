@@ -19,6 +19,7 @@ pub(crate) struct Mappings {
 
 #[derive(Debug)]
 struct Rule {
+    source: String,
     /// The destinations in each cluster. Those without one are under the empty name.
     clusters: SortedMap<String, Vec<(u8, Transform)>>,
     /// Whether the weight that no destination has is dropped, and does not keep its subject.
@@ -50,7 +51,7 @@ impl Rule {
                 return Err(format!("the weights add up to more than {ALL}"));
             }
         }
-        Ok(Self { clusters, drops_rest: seen.contains(source) })
+        Ok(Self { source: source.clone(), clusters, drops_rest: seen.contains(source) })
     }
 
     fn destinations(&self, cluster: &str) -> &[(u8, Transform)] {
@@ -74,6 +75,10 @@ impl Mappings {
             this.sources.insert(mapping.source.as_bytes(), position);
         }
         Ok(this)
+    }
+
+    pub(crate) fn sources(&self) -> impl Iterator<Item = &str> {
+        self.rules.iter().map(|rule| &*rule.source)
     }
 
     fn rule(&self, subject: &[u8]) -> Option<&Rule> {

@@ -20,6 +20,7 @@ use crate::frame::{Audience, Frame, Routed};
 use crate::gets::{GetLane, Sender};
 use crate::holds;
 use crate::imports::{self, Requester};
+use crate::leaves::{self, INTEREST_BYTES};
 use crate::operator::is_ticket;
 use crate::protocol::{Message, is_one_argument};
 use crate::pulls;
@@ -161,6 +162,7 @@ impl Router {
                 self.send_to_node(space, |queue| queue.push_interest(key, true));
             }
         }
+        leaves::refresh(self);
     }
 
     pub(crate) fn alert_node(&mut self, space: Space, event: ClientEvent) {
@@ -319,7 +321,9 @@ impl Router {
         let entry = &mut self.table.entries[id];
         let before: (Members, bool) = (entry.local(), entry.has_clients());
         let had_subscribers = entry.has_subscribers();
+        self.leaves.bytes -= entry.leaves.len() * INTEREST_BYTES;
         change(entry);
+        self.leaves.bytes += entry.leaves.len() * INTEREST_BYTES;
         if entry.strain != Strain::default() || entry.routes.iter().any(|(_, it)| it.are_congested)
         {
             self.review_congestion(id);
@@ -342,5 +346,6 @@ impl Router {
         if before.1 && !present {
             imports::note_lost_interest(self, &key);
         }
+        leaves::follow(self, id, &key);
     }
 }

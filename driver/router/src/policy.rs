@@ -24,7 +24,7 @@ struct Rule {
 }
 
 impl Rule {
-    /// Whether a denial applies to a subscriber in this queue group.
+    /// Whether the rule applies to a subscriber in this queue group.
     fn covers(&self, queue: &[u8]) -> bool {
         self.is_plain || !queue.is_empty() && self.queues.iter().any(|it| matches(it, queue))
     }
@@ -90,6 +90,14 @@ impl Policy {
     /// Whether a subscriber in this queue group must not get a subject.
     pub(crate) fn hides(&self, subject: &[u8], queue: &[u8]) -> bool {
         self.may_not_subscribe.any(subject, |rule| rule.covers(queue))
+    }
+
+    /// Whether a subscriber in this queue group may get a subject, whatever its filter is.
+    pub(crate) fn allows_delivery(&self, subject: &[u8], queue: &[u8]) -> bool {
+        self.may_subscribe
+            .as_ref()
+            .is_none_or(|rules| rules.any(subject, |rule| rule.covers(queue)))
+            && !self.hides(subject, queue)
     }
 
     /// A filter that is denied only in part is allowed, and each delivery is checked.

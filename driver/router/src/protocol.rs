@@ -70,6 +70,38 @@ fn may_be_connect(input: &[u8]) -> bool {
     input.iter().zip(b"CONNECT").all(|(found, expected)| found.eq_ignore_ascii_case(expected))
 }
 
+/// The first line of an operation.
+pub(crate) struct Line<'a> {
+    verb: &'a [u8],
+    pub(crate) arguments: &'a [u8],
+}
+
+impl Line<'_> {
+    pub(crate) const fn is(&self, verb: &str) -> bool {
+        self.verb.eq_ignore_ascii_case(verb.as_bytes())
+    }
+}
+
+/// Parses a line whose arguments have at most this length.
+#[inline]
+pub(crate) fn parse_line(input: &[u8], max_line: usize) -> Result<Parsed<Line<'_>>, Violation> {
+    let longest = max_line.saturating_add(LINE_OVERHEAD);
+    let Some(end) = memchr::memchr(b'\n', &input[..input.len().min(longest)]) else {
+        if input.len() >= longest {
+            return Err(CONTROL_LINE);
+        }
+        return Ok(Parsed::Needs(input.len() + 1));
+    };
+    let line = input[..end].strip_suffix(b"\r").unwrap_or(&input[..end]);
+    let verb_end = line.iter().position(|byte| is_space(*byte) || *byte == b'{');
+    let (verb, rest) = line.split_at(verb_end.unwrap_or(line.len()));
+    let arguments = rest.trim_ascii_start();
+    if arguments.len() > max_line {
+        return Err(CONTROL_LINE);
+    }
+    Ok(Parsed::Complete(Line { verb, arguments }, end + 1))
+}
+
 /// Parses one operation. Before its login, a client may only send `CONNECT`, so that it cannot
 /// make the server buffer a payload.
 pub(crate) fn parse<'a>(
@@ -81,27 +113,17 @@ pub(crate) fn parse<'a>(
         Some(max) if may_be_connect(input) => max,
         _ => limits.max_control_line,
     };
-    let longest = max_line.saturating_add(LINE_OVERHEAD);
-    let Some(end) = memchr::memchr(b'\n', &input[..input.len().min(longest)]) else {
-        if input.len() >= longest {
-            return Err(CONTROL_LINE);
-        }
-        return Ok(Parsed::Needs(input.len() + 1));
+    let (line, length) = match parse_line(input, max_line)? {
+        Parsed::Complete(line, length) => (line, length),
+        Parsed::Needs(length) => return Ok(Parsed::Needs(length)),
     };
-    let line = input[..end].strip_suffix(b"\r").unwrap_or(&input[..end]);
-    let verb_end = line.iter().position(|byte| is_space(*byte) || *byte == b'{');
-    let (verb, rest) = line.split_at(verb_end.unwrap_or(line.len()));
-    let rest = rest.trim_ascii_start();
-    if rest.len() > max_line {
-        return Err(CONTROL_LINE);
-    }
-    let is = |name: &str| verb.eq_ignore_ascii_case(name.as_bytes());
+    let (is, rest) = (|verb| line.is(verb), line.arguments);
     let operation = if is("CONNECT") {
         Operation::Connect(rest)
     } else if !is_admitted {
         return Err(AUTHORIZATION);
     } else if is("PUB") || is("HPUB") {
-        return parse_publish(input, end + 1, rest, verb.len() == 4, limits);
+        return parse_publish(input, length, rest, line.verb.len() == 4, limits);
     } else if is("SUB") {
         match arguments(rest)? {
             ([subject, sid, ..], 2) => Operation::Subscribe { subject, queue: b"", sid },
@@ -124,7 +146,7 @@ pub(crate) fn parse<'a>(
     } else {
         return Err(UNKNOWN_OPERATION);
     };
-    Ok(Parsed::Complete(operation, end + 1))
+    Ok(Parsed::Complete(operation, length))
 }
 
 fn parse_publish<'a>(
@@ -143,6 +165,26 @@ fn parse_publish<'a>(
         _ => return Err(MALFORMED),
     };
     let (header, size) = number(header).zip(number(size)).ok_or(MALFORMED)?;
+    Ok(match parse_body(input, start, header, size, limits)? {
+        Parsed::Complete((header, payload), end) => {
+            Parsed::Complete(Operation::Publish(Message { subject, reply, header, payload }), end)
+        }
+        Parsed::Needs(end) => Parsed::Needs(end),
+    })
+}
+
+/// A message's header and payload.
+type Body<'a> = (&'a [u8], &'a [u8]);
+
+/// Parses what follows a message's line, which ends at `start`. `size` includes the header.
+#[inline]
+pub(crate) fn parse_body<'a>(
+    input: &'a [u8],
+    start: usize,
+    header: u64,
+    size: u64,
+    limits: &Limits,
+) -> Result<Parsed<Body<'a>>, Violation> {
     if size > limits.max_payload as u64 {
         return Err(PAYLOAD);
     }
@@ -152,11 +194,10 @@ fn parse_publish<'a>(
     let end = start + size as usize + 2;
     let Some(body) = input.get(start..end) else { return Ok(Parsed::Needs(end)) };
     let body = body.strip_suffix(b"\r\n").ok_or(UNKNOWN_OPERATION)?;
-    let (header, payload) = body.split_at(header as usize);
-    Ok(Parsed::Complete(Operation::Publish(Message { subject, reply, header, payload }), end))
+    Ok(Parsed::Complete(body.split_at(header as usize), end))
 }
 
-const fn is_space(byte: u8) -> bool {
+pub(crate) const fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\r')
 }
 
@@ -174,7 +215,7 @@ fn arguments(line: &[u8]) -> Result<([&[u8]; 4], usize), Violation> {
     Ok((found, count))
 }
 
-fn number(digits: &[u8]) -> Option<u64> {
+pub(crate) fn number(digits: &[u8]) -> Option<u64> {
     digits.iter().try_fold(0_u64, |sum, digit| {
         let digit = digit.checked_sub(b'0').filter(|digit| *digit < 10)?;
         sum.checked_mul(10)?.checked_add(digit.into())
@@ -216,6 +257,13 @@ pub(crate) fn write_head(out: &mut Vec<u8>, sid: &[u8], message: &Message<'_>) {
             out.push(b' ');
         }
     }
+    write_sizes(out, message);
+}
+
+/// Appends the end of a message's line, and its header.
+#[inline]
+pub(crate) fn write_sizes(out: &mut Vec<u8>, message: &Message<'_>) {
+    let header = message.header;
     if !header.is_empty() {
         write_number(out, header.len());
         out.push(b' ');

@@ -14,6 +14,7 @@ use crate::forward::Origin;
 use crate::frame::{Audience, Routed};
 use crate::gets::is_get;
 use crate::imports::{self, Requester};
+use crate::leaves;
 use crate::mappings::Mapped;
 use crate::protocol::{Message, Violation, with_field};
 use crate::trace::TraceOptions;
@@ -23,6 +24,7 @@ const RESERVED_REPLIES: [&[u8]; 5] = [b"$JS.", b"$SYS.REQ.", b"_R_.", b"_GR_.", 
 /// The response to an API request in an account without JetStream.
 pub(crate) const NO_JETSTREAM: &[u8] = br#"{"type":"io.nats.jetstream.api.v1.account_info_response","error":{"code":503,"err_code":10039,"description":"JetStream not enabled for account"}}"#;
 const MONITORING: &[u8] = b"$SYS.REQ.";
+const USER_INFO: &[u8] = b"$SYS.REQ.USER.INFO";
 pub(crate) const API: &[u8] = b"$JS.API.";
 pub(crate) const RESTORE: &[u8] = b"$JS.SNAPSHOT.RESTORE.";
 const DEAD_LETTER: &str = "jetwake.dead_letter";
@@ -73,6 +75,21 @@ pub(crate) fn refuse_dead_letter(description: &str) -> String {
     response.to_string()
 }
 
+/// Returns whether a client may use the dead-letter subjects in its request. If not, it responds.
+pub(crate) fn allows_dead_letters(
+    router: &mut Router,
+    id: ConnectionId,
+    request: &Message<'_>,
+) -> bool {
+    let Some(description) = denied_dead_letter(request, |to| router.may_name(id, to)) else {
+        return true;
+    };
+    router.note_denial(id, || description.clone());
+    router.write_ok(id);
+    router.answer(id, request.reply, b"", refuse_dead_letter(&description).as_bytes());
+    false
+}
+
 /// Only JetStream can read the dead-letter subjects in a backup, so each chunk has the rules of its sender.
 pub(crate) fn with_rules(header: &[u8], Rules { allow, deny }: &Rules) -> Vec<u8> {
     let allow = allow.as_ref().map_or(">".into(), |filters| filters.join(" "));
@@ -102,7 +119,7 @@ fn cross_for_client(router: &mut Router, id: ConnectionId, message: Message<'_>)
         && imports::cross(router, Requester::client(origin, id, to, responds), &routed)
 }
 
-fn has_empty_token(subject: &[u8]) -> bool {
+pub(crate) fn has_empty_token(subject: &[u8]) -> bool {
     subject.split(|byte| *byte == b'.').any(<[u8]>::is_empty)
 }
 
@@ -166,7 +183,7 @@ impl Router {
     }
 
     /// Whether a client may have the server publish to a subject. A permitted response does not count.
-    fn may_name(&mut self, id: ConnectionId, subject: &[u8]) -> bool {
+    pub(crate) fn may_name(&mut self, id: ConnectionId, subject: &[u8]) -> bool {
         let Some(client) = self.connections[id.0].client() else { return false };
         let mappings = self.imports.mappings(client.space);
         let mut aliases =
@@ -174,6 +191,7 @@ impl Router {
         aliases.extend(self.without_domain(subject));
         client.policy.as_ref().is_some_and(|policy| {
             policy.allows_publish(subject)
+                && client.leaf.as_ref().is_none_or(|leaf| leaf.admits(subject))
                 && aliases.iter().all(|alias| policy.allows_publish(alias))
         })
     }
@@ -205,16 +223,10 @@ impl Router {
             self.deny_publish(id, "with Reply of", reply);
             return false;
         }
-        let Some(description) = denied_dead_letter(message, |to| self.may_name(id, to)) else {
-            return true;
-        };
-        self.note_denial(id, || description.clone());
-        self.write_ok(id);
-        self.answer(id, reply, b"", refuse_dead_letter(&description).as_bytes());
-        false
+        allows_dead_letters(self, id, message)
     }
 
-    fn publish(&mut self, id: ConnectionId, message: Message<'_>) {
+    pub(crate) fn publish(&mut self, id: ConnectionId, message: Message<'_>) {
         let (Message { subject, reply, .. }, client) = (message, self.client_mut(id));
         let space = client.space;
         if client.connect.pedantic && !is_valid_publish(subject) {
@@ -231,6 +243,7 @@ impl Router {
             && subject.starts_with(API)
             && !is_operators
             && !imports::is_service(self, space, subject)
+            && !leaves::shares_api(self, space)
         {
             self.answer(id, reply, b"", NO_JETSTREAM);
         } else if !is_received {
@@ -244,6 +257,8 @@ impl Router {
         let client = self.client_mut(id);
         let (space, role) = (client.space, client.user().map_or(Role::Application, |it| it.role));
         let origin = Origin::Client(if client.connect.echo { 0 } else { number });
+        // Another server answers its own applications.
+        let may_monitor = client.leaf.is_none() || role == Role::System;
         client.has_published |= !to.starts_with(API);
         let follows_publishes = client.has_published && is_get(to);
         if has_empty_token(to) {
@@ -251,8 +266,13 @@ impl Router {
         }
         if to.starts_with(MONITORING)
             && !message.reply.is_empty()
+            && may_monitor
             && self.take_request(id, role, message)
         {
+            // The servers behind leaf connections respond too.
+            if space == Space::System && to != USER_INFO {
+                self.forward(origin, &Routed { space, to, audience: Audience::Clients, message });
+            }
             return true;
         }
         if space == Space::System
@@ -314,7 +334,7 @@ impl Router {
             "host": client.address.map(|address| address.ip().to_canonical().to_string()),
             "user": client.user().map(|user| &user.name), "name": client.connect.name,
             "lang": client.connect.lang, "ver": client.connect.version, "server": self.identity.name,
-            "cluster": self.identity.cluster, "kind": "Client", "client_type": client.kind(),
+            "cluster": self.identity.cluster, "kind": client.kind(), "client_type": client.protocol(),
         });
         if let Some(fields) = info.as_object_mut() {
             fields.retain(|_, value| !value.is_null() && *value != "");
@@ -333,6 +353,14 @@ impl Router {
         let original = self.replies.original(subject);
         let subject = original.as_deref().unwrap_or(subject);
         let (mut matched, space) = (Vec::new(), self.client_mut(id).space);
+        if self.connections[id.0].leaf().is_some() {
+            let message = Message { subject, reply: b"", header, payload };
+            return leaves::answer(
+                self,
+                id,
+                &Routed { space, to: subject, audience: Audience::Clients, message },
+            );
+        }
         self.table.matching(space, subject, &mut matched);
         let policy = self.connections[id.0].client().and_then(|client| client.policy.as_ref());
         let entries = matched.iter().map(|entry| &self.table.entries[*entry]);

@@ -111,10 +111,10 @@ pub(crate) fn end(router: &mut Router, space: Space, subject: &[u8]) {
     count(router);
 }
 
-/// Brings the ledger up to date. It counts the pulls and the imports' state among the subscriptions.
+/// Brings the ledger up to date. It counts the state of pulls, imports and leaves among the subscriptions.
 pub(crate) fn count(router: &mut Router) {
-    let of_imports = router.imports.bytes() + router.replies.bytes();
+    let of_others = router.imports.bytes() + router.replies.bytes() + router.leaves.bytes as u64;
     router
         .memory
-        .hold(Part::Subscriptions, router.table.bytes() + router.pulls.bytes() + of_imports);
+        .hold(Part::Subscriptions, router.table.bytes() + router.pulls.bytes() + of_others);
 }

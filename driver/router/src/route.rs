@@ -19,6 +19,7 @@ use crate::forward::Origin;
 use crate::frame::{Audience, Frame, Leg};
 use crate::holds;
 use crate::imports;
+use crate::leaves::{self, Interest, Side};
 use crate::protocol::{Parsed, Violation};
 use crate::pulls;
 use crate::router::Orphan;
@@ -41,6 +42,8 @@ pub(crate) struct Route {
     address: String,
     /// Likewise for WebSocket clients.
     websocket_address: String,
+    /// Likewise for leaf nodes.
+    leaf_address: String,
     /// The entries in which the other node has subscribers.
     pub(crate) entries: SortedSet<usize>,
     /// The accounts of which the other node's JetStream takes no more for now.
@@ -75,9 +78,10 @@ impl Router {
             let Key { space, subject, queue } = &entry.key;
             Frame::Interest { space: *space, subject, queue, members: entry.local() }
                 .write(&self.accounts, &mut frames);
+            leaves::tell_route(self, entry, &mut frames);
         }
-        let [standard, websocket] = self.own_addresses().map(str::as_bytes);
-        Frame::Address { standard, websocket }.write(&self.accounts, &mut frames);
+        let [standard, websocket, leaves] = self.own_addresses().map(str::as_bytes);
+        Frame::Address { standard, websocket, leaves }.write(&self.accounts, &mut frames);
         Frame::ServerId(self.identity.id.as_bytes()).write(&self.accounts, &mut frames);
         for frame in self.seats.announcements() {
             frame.write(&self.accounts, &mut frames);
@@ -98,16 +102,16 @@ impl Router {
 
     /// Tells the other nodes this one's address, and the clients its `INFO`.
     pub(crate) fn advertise(&mut self) {
-        let [standard, websocket] = &self.own_addresses().map(Vec::from);
-        self.broadcast(&Frame::Address { standard, websocket });
+        let [standard, websocket, leaves] = &self.own_addresses().map(Vec::from);
+        self.broadcast(&Frame::Address { standard, websocket, leaves });
         self.update_clients();
     }
 
-    fn own_addresses(&self) -> [&str; 2] {
+    fn own_addresses(&self) -> [&str; 3] {
         if self.is_lame_duck {
-            [""; 2]
+            [""; 3]
         } else {
-            [&self.identity.advertise, self.websocket_address()]
+            [&self.identity.advertise, self.websocket_address(), &self.identity.leaves.advertise]
         }
     }
 
@@ -176,16 +180,26 @@ impl Router {
         };
         match frame {
             Frame::Ping => {}
-            Frame::Address { standard, websocket } => {
+            Frame::Address { standard, websocket, leaves } => {
                 let route = self.route_mut(id);
                 route.address = String::from_utf8_lossy(standard).into();
                 route.websocket_address = String::from_utf8_lossy(websocket).into();
+                route.leaf_address = String::from_utf8_lossy(leaves).into();
                 self.update_clients();
             }
             Frame::Interest { subject, .. } if !is_valid_filter(subject) => {}
             Frame::Interest { space, subject, queue, members } => {
                 let entry = self.table.entry(Key::new(space, subject, queue));
                 self.set_members(id, entry, members);
+            }
+            Frame::LeafInterest { space, subject, queue, origin, weight } => {
+                let entry = self.table.find(&Key::new(space, subject, queue));
+                if let Some(entry) =
+                    entry.filter(|entry| self.route_mut(id).entries.contains(entry))
+                {
+                    let interest = Interest { via: id, side: Side::Route, origin, weight };
+                    leaves::set_interest(self, entry, interest);
+                }
             }
             Frame::Message(routed, order) => {
                 self.count_received(id, routed.message.size());
@@ -226,7 +240,7 @@ impl Router {
             Frame::ServerId(text) => {
                 self.route_mut(id).id = Some(String::from_utf8_lossy(text).into())
             }
-            Frame::Clients(space, seated) => seats::note(self, id, space, seated),
+            Frame::Seated(venue, seated) => seats::note(self, id, venue, seated),
             Frame::Barrier(number) => self.write_frame(id, &Frame::Passed(number)),
             Frame::Passed(number) => {
                 self.route_mut(id).confirmed = Some(number);
@@ -243,8 +257,12 @@ impl Router {
         let entries = &mut self.route_mut(id).entries;
         let _ = if is_present { entries.insert(entry) } else { entries.remove(&entry) };
         self.change_entry(entry, |entry| {
-            entry.routes.retain(|(route, _)| *route != id);
-            entry.routes.extend(is_present.then_some((id, members)));
+            if is_present {
+                entry.routes.retain(|(route, _)| *route != id);
+                entry.routes.push((id, members));
+            } else {
+                entry.remove_route(id);
+            }
         });
     }
 
@@ -271,16 +289,18 @@ impl Router {
         self.routes.retain(|_, route| *route != id);
         self.seats.forget_route(id);
         for entry in take(&mut self.route_mut(id).entries) {
-            let routes = self.table.entries[entry].routes.iter_mut();
-            routes
-                .filter(|(route, _)| *route == id)
-                .for_each(|(route, _)| *route = ConnectionId::GONE);
+            self.table.entries[entry].disown(id);
             self.orphans.push(Orphan::Interest(entry));
         }
         self.update_clients();
         holds::confirm(self);
         stop_waiting_for(self, id);
     }
+}
+
+/// The addresses at which leaf nodes can reach the cluster; none if this server advertises none.
+pub(crate) fn leaf_urls(router: &Router) -> Vec<&str> {
+    router.urls(&router.identity.leaves.advertise, |route| &route.leaf_address)
 }
 
 /// Ends all that waits for a node which is silent or gone, so that it delays only its own clients.

@@ -23,6 +23,7 @@ use crate::frame::Frame;
 use crate::holds::{self, Holds};
 use crate::imports::{self, Imports, Replies};
 use crate::intake::Intake;
+use crate::leaves::{self, Leaves};
 use crate::memory::{Charge, ClientMemory};
 use crate::node::{NodeQueue, tell_node};
 use crate::operator::{Events, Requests, Tickets};
@@ -76,6 +77,10 @@ pub struct Counters {
     pub stalls: u64,
     /// The subscriptions that clients have made.
     pub total_subscriptions: u64,
+    /// The leaf connections among the `slow_consumers`.
+    pub slow_leaves: u64,
+    /// The leaf connections that were closed because they did not respond to pings.
+    pub stale_leaves: u64,
 }
 
 /// Something that a closed connection has left in the table.
@@ -84,6 +89,8 @@ pub(crate) enum Orphan {
     Subscription(usize),
     /// A route's members in this entry.
     Interest(usize),
+    /// A leaf connection's.
+    LeafInterest(usize),
 }
 
 /// The NATS server of one node. See the [crate's documentation](crate).
@@ -107,6 +114,7 @@ pub struct Router {
     pub(crate) pulls: Pulls,
     pub(crate) imports: Imports,
     pub(crate) replies: Replies,
+    pub(crate) leaves: Leaves,
     /// The last one that was sent.
     pub(crate) barrier: Barrier,
     /// The queue of each account that has JetStream, by its number.
@@ -151,6 +159,7 @@ impl Router {
             pulls: Pulls::default(),
             imports: Imports::default(),
             replies: Replies::new(seed),
+            leaves: Leaves::default(),
             barrier: Barrier(0),
             node: vec![NodeQueue::default()],
             busy_accounts: SortedSet::new(),
@@ -246,6 +255,8 @@ impl Router {
         let Pressure { client, wait, slow_client } = take(&mut self.congestion.pressure);
         let wait = wait.filter(|wait| self.is_full(*wait));
         let connection = &mut self.connections[id.0];
+        // A leaf connection carries the messages of many, which must not all wait for one slow client.
+        let stalls = slow_client && client.is_some() && connection.leaf().is_none();
         if connection.closed.is_none() {
             connection.input = input;
             if let (None, Some(wait)) = (connection.waits_for, wait) {
@@ -256,7 +267,6 @@ impl Router {
             self.charge(id);
         }
         self.sweep();
-        let stalls = slow_client && client.is_some();
         self.counters.stalls += u64::from(stalls);
         stalls
     }
@@ -270,6 +280,9 @@ impl Router {
             let parsed = match connection.client() {
                 _ if used == input.len() || connection.closed.is_some() => return used,
                 Some(client) if client.is_waiting() => return used,
+                Some(client) if client.leaf.is_some() => {
+                    leaves::handle_operation(self, id, &input[used..])
+                }
                 Some(_) => self.handle_operation(id, &input[used..]),
                 None => self.handle_frame(id, &input[used..]),
             };
@@ -302,6 +315,9 @@ impl Router {
         let Some(connection) = self.connections.get_mut(id.0) else { return };
         connection.output.written(&mut self.memory.payloads, bytes);
         connection.exempt = connection.exempt.min(connection.pending());
+        if let Some(leaf) = connection.leaf_mut() {
+            leaf.written_at = self.now;
+        }
         if connection.pending() <= high_mark(connection, &self.limits, &self.memory) / 2 {
             self.relieve(id);
         }
@@ -407,8 +423,9 @@ impl Router {
         }
         connection.is_congested |=
             connection.pending() >= high_mark(connection, &self.limits, &self.memory);
-        self.congestion.pressure.slow_client |=
-            !is_route && pending > self.memory.publishing_mark(&self.limits, limit / 4 * 3);
+        self.congestion.pressure.slow_client |= !is_route
+            && pending > self.memory.publishing_mark(&self.limits, limit / 4 * 3)
+            && !connection.leaf().is_some_and(|leaf| leaf.is_stuck(self.now));
         self.wake(id);
         self.charge(id);
     }
@@ -465,7 +482,10 @@ impl Router {
             self.counters.slow_consumers += u64::from(is_slow);
             if let Some(client) = connection.client() {
                 self.accounts.usage_mut(client.space).slow_consumers += u64::from(is_slow);
-                self.counters.stale_clients += u64::from(is_stale);
+                let is_leaf = client.leaf.is_some();
+                self.counters.stale_clients += u64::from(is_stale && !is_leaf);
+                self.counters.slow_leaves += u64::from(is_slow && is_leaf);
+                self.counters.stale_leaves += u64::from(is_stale && is_leaf);
             } else {
                 self.counters.slow_routes += u64::from(is_slow);
                 self.counters.stale_routes += u64::from(is_stale);
@@ -520,11 +540,10 @@ impl Router {
         for _ in 0..most {
             match self.orphans.pop() {
                 Some(Orphan::Subscription(id)) => self.unsubscribe(id),
-                Some(Orphan::Interest(id)) => self.change_entry(id, |entry| {
-                    let position =
-                        entry.routes.iter().position(|(it, _)| *it == ConnectionId::GONE);
-                    position.map(|position| entry.routes.remove(position));
-                }),
+                Some(Orphan::Interest(id)) => {
+                    self.change_entry(id, |entry| entry.remove_route(ConnectionId::GONE));
+                }
+                Some(Orphan::LeafInterest(id)) => leaves::remove_orphan(self, id),
                 None => {
                     self.orphans.shrink_to(ORPHANS_PER_STEP);
                     break;

@@ -1,4 +1,4 @@
-//! Limits the clients of an account in the whole cluster.
+//! Limits the clients of an account in the whole cluster, and likewise its leaf connections.
 //!
 //! Each server announces its clients in the accounts that have a limit: their number, and the start of the
 //! newest. If there are too many, the server with the newest closes it. That happens when a limit is lowered,
@@ -13,6 +13,20 @@ use crate::protocol::Violation;
 use crate::{ConnectionId, Router};
 
 pub(crate) const NO_SEAT: Violation = "maximum account active connections exceeded";
+
+/// The kinds of connection that have a limit of their own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Guest {
+    Client,
+    Leaf,
+}
+
+/// The connections of one kind in one account.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Venue {
+    pub(crate) space: Space,
+    pub(crate) guest: Guest,
+}
 
 /// One server's clients in an account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,30 +57,30 @@ impl Room {
 
 #[derive(Debug, Default)]
 pub(crate) struct Seats {
-    rooms: SortedMap<Space, Room>,
+    rooms: SortedMap<Venue, Room>,
     /// The clients behind each route, unless there are none.
-    elsewhere: SortedMap<(Space, ConnectionId), Seated>,
+    elsewhere: SortedMap<(Venue, ConnectionId), Seated>,
 }
 
 impl Seats {
-    fn others(&self, space: Space) -> Seated {
-        let routes = self.elsewhere.range((space, ConnectionId(0))..=(space, ConnectionId::GONE));
+    fn others(&self, venue: Venue) -> Seated {
+        let routes = self.elsewhere.range((venue, ConnectionId(0))..=(venue, ConnectionId::GONE));
         routes.fold(Seated::NOBODY, |all, (_, one)| Seated {
             count: all.count.saturating_add(one.count),
             newest: all.newest.max(one.newest),
         })
     }
 
-    pub(crate) fn is_full(&self, space: Space) -> bool {
+    pub(crate) fn is_full(&self, venue: Venue) -> bool {
         let is_full = |room: &Room| {
-            self.others(space).count.saturating_add(room.here.len() as u64) >= room.limit as u64
+            self.others(venue).count.saturating_add(room.here.len() as u64) >= room.limit as u64
         };
-        self.rooms.get(&space).is_some_and(is_full)
+        self.rooms.get(&venue).is_some_and(is_full)
     }
 
     /// The announcements for a new route.
     pub(crate) fn announcements(&self) -> impl Iterator<Item = Frame<'static>> {
-        self.rooms.iter().map(|(space, room)| Frame::Clients(*space, room.seated()))
+        self.rooms.iter().map(|(venue, room)| Frame::Seated(*venue, room.seated()))
     }
 
     pub(crate) fn forget_route(&mut self, id: ConnectionId) {
@@ -74,9 +88,9 @@ impl Seats {
     }
 
     /// The local clients that are beyond the limit, and newer than all others.
-    fn excess(&self, space: Space) -> Vec<ConnectionId> {
-        let Some(Room { limit, here }) = self.rooms.get(&space) else { return Vec::new() };
-        let others = self.others(space);
+    fn excess(&self, venue: Venue) -> Vec<ConnectionId> {
+        let Some(Room { limit, here }) = self.rooms.get(&venue) else { return Vec::new() };
+        let others = self.others(venue);
         let excess = others.count.saturating_add(here.len() as u64).saturating_sub(*limit as u64);
         let newest = here.iter().rev().take(excess.try_into().unwrap_or(usize::MAX));
         newest
@@ -87,8 +101,8 @@ impl Seats {
 }
 
 /// Notes that a client has joined its account, or has left it.
-pub(crate) fn follow(router: &mut Router, space: Space, id: ConnectionId, is_seated: bool) {
-    let Some(room) = router.seats.rooms.get_mut(&space) else { return };
+pub(crate) fn follow(router: &mut Router, venue: Venue, id: ConnectionId, is_seated: bool) {
+    let Some(room) = router.seats.rooms.get_mut(&venue) else { return };
     let connection = &router.connections[id.0];
     let seat = (connection.started, connection.number, id);
     if is_seated {
@@ -96,51 +110,61 @@ pub(crate) fn follow(router: &mut Router, space: Space, id: ConnectionId, is_sea
     } else {
         room.here.remove(&seat);
     }
-    let frame = Frame::Clients(space, room.seated());
+    let frame = Frame::Seated(venue, room.seated());
     router.broadcast(&frame);
 }
 
 /// Records another server's announcement.
-pub(crate) fn note(router: &mut Router, route: ConnectionId, space: Space, seated: Seated) {
+pub(crate) fn note(router: &mut Router, route: ConnectionId, venue: Venue, seated: Seated) {
     if seated.count > 0 {
-        router.seats.elsewhere.insert((space, route), seated);
+        router.seats.elsewhere.insert((venue, route), seated);
     } else {
-        router.seats.elsewhere.remove(&(space, route));
+        router.seats.elsewhere.remove(&(venue, route));
     }
-    close_excess(router, space);
+    close_excess(router, venue);
 }
 
-pub(crate) fn set_limits(router: &mut Router, limits: SortedMap<Space, usize>) {
+/// Replaces the limits on one kind of connection, given the accounts' names.
+pub(crate) fn set_limits<'a>(
+    router: &mut Router,
+    guest: Guest,
+    limits: impl IntoIterator<Item = (&'a str, usize)>,
+) {
+    let venue_of =
+        |(name, most)| Some((Venue { space: router.accounts.known(name)?, guest }, most));
+    let limits: SortedMap<_, _> = limits.into_iter().filter_map(venue_of).collect();
     let rooms = &mut router.seats.rooms;
-    let lifted: Vec<_> = rooms.extract_if(.., |space, _| !limits.contains_key(space)).collect();
+    let is_lifted = |venue: &Venue| venue.guest == guest && !limits.contains_key(venue);
+    let lifted: Vec<_> = rooms.extract_if(.., |venue, _| is_lifted(venue)).collect();
     let is_changed =
-        |(space, limit): &(Space, usize)| rooms.get(space).is_none_or(|room| room.limit != *limit);
+        |(venue, limit): &(Venue, usize)| rooms.get(venue).is_none_or(|room| room.limit != *limit);
     let changed: SortedMap<_, _> = limits.into_iter().filter(is_changed).collect();
     rooms.extend(
         changed
             .iter()
-            .map(|(space, limit)| (*space, Room { limit: *limit, here: SortedSet::new() })),
+            .map(|(venue, limit)| (*venue, Room { limit: *limit, here: SortedSet::new() })),
     );
     let open = router.connections.iter().filter(|(_, connection)| connection.closed().is_none());
     for (id, connection) in open.take_while(|_| !changed.is_empty()) {
         if let Some(client) = connection.client().filter(|client| client.has_joined)
-            && let Some(room) = rooms.get_mut(&client.space)
+            && let Some(room) = rooms.get_mut(&client.venue())
         {
             room.here.insert((connection.started, connection.number, ConnectionId(id)));
         }
     }
-    for (space, _) in lifted {
-        router.broadcast(&Frame::Clients(space, Seated::NOBODY));
+    for (venue, _) in lifted {
+        router.broadcast(&Frame::Seated(venue, Seated::NOBODY));
     }
-    for space in changed.keys() {
-        let seated = router.seats.rooms.get(space).map_or(Seated::NOBODY, Room::seated);
-        router.broadcast(&Frame::Clients(*space, seated));
-        close_excess(router, *space);
+    for venue in changed.keys() {
+        let seated = router.seats.rooms.get(venue).map_or(Seated::NOBODY, Room::seated);
+        router.broadcast(&Frame::Seated(*venue, seated));
+        close_excess(router, *venue);
     }
+    router.sweep();
 }
 
-fn close_excess(router: &mut Router, space: Space) {
-    for id in router.seats.excess(space) {
+fn close_excess(router: &mut Router, venue: Venue) {
+    for id in router.seats.excess(venue) {
         router.fail(id, NO_SEAT);
     }
 }

@@ -11,12 +11,15 @@ use crate::ConnectionId;
 use crate::accounts::Space;
 use crate::congestion::Strain;
 use crate::imports::Links;
+use crate::leaves::{Interest, Side};
 
 /// The subscribers that one node has for a subject and queue group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Members {
     /// The number of clients in a queue group. Without a group, any number is announced as 1.
     pub(crate) clients: u32,
+    /// The same without the spokes, which count as clients.
+    pub(crate) direct: u32,
     /// Whether the node's JetStream subscribes.
     pub(crate) node: bool,
     /// Whether all the clients have too much unwritten output.
@@ -45,6 +48,7 @@ pub(crate) struct Entry {
     pub(crate) clients: Vec<usize>,
     pub(crate) node: bool,
     pub(crate) routes: Vec<(ConnectionId, Members)>,
+    pub(crate) leaves: Vec<Interest>,
     pub(crate) strain: Strain,
     pub(crate) links: Links,
 }
@@ -52,8 +56,11 @@ pub(crate) struct Entry {
 impl Entry {
     pub(crate) fn local(&self) -> Members {
         let most = if self.key.queue.is_empty() { 1 } else { u32::MAX as usize };
+        let direct = self.clients.len() + usize::from(self.links.takes_replies);
+        let spokes = self.leaves.iter().filter(|interest| interest.side == Side::Spoke);
         Members {
-            clients: (self.clients.len() + usize::from(self.links.takes_replies)).min(most) as u32,
+            clients: (direct + spokes.take(most).count()).min(most) as u32,
+            direct: direct.min(most) as u32,
             node: self.node,
             are_congested: self.strain.here,
         }
@@ -62,13 +69,37 @@ impl Entry {
     /// Whether a client of any node subscribes, in this account or through an import.
     pub(crate) fn has_clients(&self) -> bool {
         !self.clients.is_empty()
+            || !self.leaves.is_empty()
             || self.links != Links::default()
             || self.routes.iter().any(|(_, members)| members.clients > 0)
     }
 
     /// Whether a client or the JetStream of any node subscribes in this account.
     pub(crate) fn has_subscribers(&self) -> bool {
-        self.node || !self.clients.is_empty() || !self.routes.is_empty()
+        self.node || !self.clients.is_empty() || !self.routes.is_empty() || !self.leaves.is_empty()
+    }
+
+    /// This server's leaf connections that subscribe.
+    pub(crate) fn local_leaves(&self) -> impl Iterator<Item = ConnectionId> {
+        let local = self.leaves.iter().filter(|interest| interest.side != Side::Route);
+        local.map(|interest| interest.via)
+    }
+
+    /// Marks what a closed route or leaf connection has here, so that its ID can be used again.
+    pub(crate) fn disown(&mut self, id: ConnectionId) {
+        let of_routes = self.routes.iter_mut().map(|(route, _)| route);
+        let owners = of_routes.chain(self.leaves.iter_mut().map(|interest| &mut interest.via));
+        for owner in owners.filter(|owner| **owner == id) {
+            *owner = ConnectionId::GONE;
+        }
+    }
+
+    /// Removes a route's members, and the interests of its spokes.
+    pub(crate) fn remove_route(&mut self, id: ConnectionId) {
+        if let Some(position) = self.routes.iter().position(|(route, _)| *route == id) {
+            self.routes.remove(position);
+        }
+        self.leaves.retain(|interest| interest.side != Side::Route || interest.via != id);
     }
 }
 
@@ -162,6 +193,12 @@ impl Table {
         }
     }
 
+    pub(crate) fn find(&self, key: &Key) -> Option<usize> {
+        let Queues { plain, groups } =
+            &self.queues[*self.filters.get(&key.space)?.get(&key.subject)?];
+        if key.queue.is_empty() { *plain } else { groups.get(&key.queue).copied() }
+    }
+
     /// Finds or adds the entry of a key.
     pub(crate) fn entry(&mut self, key: Key) -> usize {
         let filters = self.filters.entry(key.space).or_default();
@@ -172,9 +209,9 @@ impl Table {
         });
         let (Queues { plain, groups }, queue) = (&mut self.queues[queues], key.queue.clone());
         let add = || {
-            let (clients, node, routes, strain, links) = Default::default();
+            let (clients, node, routes, leaves, strain, links) = Default::default();
             self.heap += key.bytes();
-            self.entries.insert(Entry { key, clients, node, routes, strain, links })
+            self.entries.insert(Entry { key, clients, node, routes, leaves, strain, links })
         };
         if queue.is_empty() {
             *plain.get_or_insert_with(add)

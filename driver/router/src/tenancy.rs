@@ -54,11 +54,7 @@ impl Tenancy<'_> {
     /// Replaces the limits on the clients of accounts in the whole cluster. The newest clients beyond a
     /// limit are closed.
     pub fn limit_connections<'a>(self, limits: impl IntoIterator<Item = (&'a str, usize)>) {
-        let router = self.0;
-        let space = |(name, most)| Some((router.accounts.known(name)?, most));
-        let limits = limits.into_iter().filter_map(space).collect();
-        seats::set_limits(router, limits);
-        router.sweep();
+        seats::set_limits(self.0, seats::Guest::Client, limits);
     }
 
     /// Publishes the event by which the account of a callout service learns that a client is refused.

@@ -4,6 +4,8 @@ mod budget;
 mod holds;
 mod imports;
 mod isolation;
+mod leaf_networks;
+mod leaves;
 mod trust;
 
 use std::sync::Arc;

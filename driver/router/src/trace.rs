@@ -59,7 +59,9 @@ pub(crate) struct Trace {
     began: Time,
     request: Value,
     events: Vec<Value>,
-    /// The number of routes that the message was sent to.
+    /// This server's place in the trace, which is empty on the publisher's.
+    hop: String,
+    /// The number of routes and leaf connections that the message was sent to.
     hops: u32,
     /// The subject on which JetStream reports, or empty if it does not get the message.
     ticket: Vec<u8>,
@@ -72,9 +74,14 @@ fn text(bytes: &[u8]) -> String {
 }
 
 fn event(kind: &str, now: Time, connection: &Connection) -> Value {
-    let name = connection.route().or_else(|| connection.client()?.connect.name.as_deref());
+    // Upstream's numbers for a client, a route and a leaf node.
+    let (peer, name) = match (connection.route(), connection.leaf()) {
+        (Some(name), _) => (1, Some(name)),
+        (_, Some(leaf)) => (4, Some(&*leaf.name)),
+        _ => (0, connection.client().and_then(|client| client.connect.name.as_deref())),
+    };
     json!({
-        "type": kind, "ts": GoTime::from_time(now), "kind": u8::from(connection.route().is_some()),
+        "type": kind, "ts": GoTime::from_time(now), "kind": peer,
         "cid": connection.number, "name": name.unwrap_or_default(),
     })
 }
@@ -102,9 +109,18 @@ impl Trace {
     pub(crate) fn add_route(&mut self, connection: &Connection) -> String {
         self.hops += 1;
         let mut event = event("eg", self.began, connection);
-        event["hop"] = self.hops.to_string().into();
+        let separator = if self.hop.is_empty() { "" } else { "." };
+        let hop = format!("{}{separator}{}", self.hop, self.hops);
+        event["hop"] = hop.clone().into();
         self.events.push(event);
-        self.hops.to_string()
+        hop
+    }
+
+    /// Notes a leaf connection that does not get the message.
+    pub(crate) fn add_refusal(&mut self, connection: &Connection, why: &str) {
+        let mut event = event("eg", self.began, connection);
+        event["error"] = why.into();
+        self.events.push(event);
     }
 
     /// Returns the header with which JetStream reports to `ticket`.
@@ -208,6 +224,7 @@ impl Router {
             began: self.now,
             request: json!({ "header": header, "msgsize": message.size() }),
             events: vec![ingress],
+            hop: hop.clone(),
             hops: 0,
             ticket: Vec::new(),
             stored_in: space,

@@ -205,6 +205,7 @@ async fn applicant(
             id: own.number,
             host: client.address.map(|address| address.ip()),
             is_websocket: client.is_websocket,
+            is_leaf: own.leaf().is_some(),
             nonce: client.nonce.clone(),
             connect: options,
             tls,

@@ -5,6 +5,7 @@ mod account;
 mod callout;
 mod cluster;
 mod jetstream;
+mod leaves;
 mod operator;
 mod sharing;
 mod syntax;
@@ -30,8 +31,7 @@ const TUNING: &str = "trace_verbose trace_headers max_traced_msg_len disable_sub
     prof_port prof_block_rate connect_error_reports reconnect_error_reports no_fast_producer_stall \
     max_closed_clients write_timeout server_metadata ocsp_cache resolver";
 /// The keys of features that jetwake lacks.
-const LACKING: &str = "leafnodes leaf gateway mqtt default_js_domain \
-    http_base_path proxy_protocol no_header_support no_system_account no_system no_sys_acc \
+const LACKING: &str = "gateway mqtt http_base_path proxy_protocol no_header_support no_system_account no_system no_sys_acc \
     max_sub_tokens max_subscription_tokens ocsp";
 
 impl Config {
@@ -56,10 +56,18 @@ impl Config {
         let (mut config, reading) = (self.clone(), Reading::new(self.nats_defaults));
         let mut top = Setting { name: String::new(), value, reading: &reading }.block()?;
         // First, because the other keys may make no sense without such a feature.
-        ignore_free_leaf_port(&mut top);
         top.allow_unused(LACKING);
         let mut is_complete = true;
-        for section in [addresses, limits, process, users::read, tls::read, websocket::read, node] {
+        for section in [
+            addresses,
+            limits,
+            process,
+            users::read,
+            tls::read,
+            websocket::read,
+            leaves::read,
+            node,
+        ] {
             is_complete &= reading.attempt(|| section(&mut top, &mut config)).is_some();
         }
         top.ignore(TUNING);
@@ -99,22 +107,6 @@ fn check_algorithms(setting: &Setting<'_>) -> Result<()> {
     match tls::texts(setting)?.iter().any(is_known) {
         true => Ok(()),
         false => Err(setting.error("expected ed25519 among them: jetwake supports no other")),
-    }
-}
-
-/// Accepts a block for leaf nodes that only asks for a free port, as test rigs do. No leaf node knows that.
-fn ignore_free_leaf_port(top: &mut Block<'_>) {
-    let is_unused = |setting: &Setting<'_>| {
-        // The faults of this trial do not count.
-        let reading = &Reading::new(setting.reading.nats_defaults);
-        let trial = Setting { reading, ..setting.clone() };
-        let (mut block, mut host, mut port) = (trial.block().ok()?, String::new(), 1);
-        listen(&mut block, &mut host, &mut port).ok()?;
-        block.finish();
-        reading.verdict().ok().filter(|()| port == 0)
-    };
-    for setting in top.take_if("leafnodes leaf", |it| is_unused(it).is_some()) {
-        setting.warn("has no effect: `jetwake serve` accepts no leaf nodes");
     }
 }
 

@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub(crate) mod callout;
 pub(crate) mod cluster;
 pub(crate) mod keys;
+pub(crate) mod leaves;
 pub(crate) mod notes;
 pub(crate) mod operator;
 pub(crate) mod sharing;
@@ -133,6 +134,8 @@ pub struct Config {
     pub(crate) keys: FileKeys,
     /// The settings of JetStream in a file that leaves it off.
     pub(crate) idle_jetstream: Option<JetStream>,
+    /// The listener for leaf nodes and the hubs, if a file has any.
+    pub(crate) leaves: leaves::Leaves,
     /// The name of the system account, if a file has it among its accounts.
     pub(crate) system_account: Option<String>,
     /// The limits that a file sets on the clients of accounts, by name.
@@ -156,11 +159,20 @@ pub(crate) fn host_and_port(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
+/// Whether a text may be a JetStream domain. The empty one is none.
+pub(crate) fn is_domain(text: &str) -> bool {
+    !text.contains(|letter: char| {
+        letter.is_whitespace() || letter.is_control() || ".*>".contains(letter)
+    })
+}
+
 impl Config {
+    const DEFAULT_NAME: &str = "jetwake";
+
     /// A single server on a free loopback port, which keeps nothing after it stops.
     pub fn in_memory() -> Self {
         Self {
-            server_name: "jetwake".into(),
+            server_name: Self::DEFAULT_NAME.into(),
             host: "127.0.0.1".into(),
             port: 0,
             client_advertise: None,
@@ -200,6 +212,7 @@ impl Config {
             http_has_tls: false,
             keys: FileKeys::default(),
             idle_jetstream: None,
+            leaves: leaves::Leaves::default(),
             system_account: None,
             client_limits: BTreeMap::new(),
             auth_callout: None,
@@ -332,12 +345,13 @@ impl Config {
         let is_reachable = self.jetstream.is_some() || self.is_clustered();
         let with: Vec<_> = self.accounts.keys().filter(|_| is_reachable).cloned().collect();
         let named = self.logins.iter().filter(|it| it.role != Role::System).map(|it| &it.account);
-        let of_callout = self.callout_accounts().into_iter().map(String::from);
-        let of_callout =
-            of_callout.filter(|name| name != GLOBAL && name != self.system_account_name());
+        let of_leaves =
+            self.leaf_accounts().map(|(name, _)| name).filter(|_| self.operator.is_none());
+        let unlisted = self.callout_accounts().into_iter().chain(of_leaves).map(String::from);
+        let unlisted = unlisted.filter(|name| name != GLOBAL && name != self.system_account_name());
         let without: BTreeSet<_> = named
             .cloned()
-            .chain(of_callout)
+            .chain(unlisted)
             .filter(|name| !name.is_empty() && !with.contains(name))
             .collect();
         (with, without.into_iter().collect())
@@ -391,10 +405,7 @@ impl Config {
             let why = format!("found {max_pending}, expected at least max_payload, {max_payload}");
             return Err(self.refuse("max_pending", why));
         }
-        if self
-            .domain
-            .contains(|it: char| it.is_whitespace() || it.is_control() || ".*>".contains(it))
-        {
+        if !is_domain(&self.domain) {
             let why = format!("found {:?}, expected one token of a subject", self.domain);
             return Err(self.refuse("domain", why));
         }
@@ -408,6 +419,12 @@ impl Config {
         }
         self.sharing()?;
         self.check_callout()?;
+        self.check_leaves()?;
+        self.check_logins()
+    }
+
+    /// Checks the logins of a listener, and that it is not open by mistake.
+    pub(crate) fn check_logins(&self) -> Result<(), ServeError> {
         let mut names = BTreeSet::new();
         for (position, Login { credentials, .. }) in self.logins.iter().enumerate() {
             let why = match credentials {

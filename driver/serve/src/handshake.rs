@@ -1,17 +1,19 @@
-//! Takes a client's socket through TLS and the WebSocket upgrade, up to its first operation.
+//! Takes the socket of a client or a leaf node through TLS and the WebSocket upgrade, up to its first operation.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use jetwake_router::Leafnodes;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::login::{Evidence, WebSocketGate};
+use crate::login::{Evidence, Party, WebSocketGate, nonce};
 use crate::shared::Shared;
 use crate::socket::{LINGER, Pump, Registered, shut_down};
 use crate::tls::{Proof, Tls};
 use crate::websocket::Framed;
+use crate::websocket::upgrade::Upgraded;
 
 /// The first byte of a TLS handshake.
 const TLS_RECORD: u8 = 0x16;
@@ -28,7 +30,21 @@ pub(crate) async fn serve_client(shared: Arc<Shared>, stream: TcpStream, address
     match tls {
         None => Pump::new(&connection, stream).run_client(None).await,
         // Boxed, so that a plain connection's task has no room for it.
-        Some(tls) => Box::pin(serve_tls(&connection, stream, &tls)).await,
+        Some(tls) => Box::pin(serve_tls(&connection, stream, &tls, Party::Client)).await,
+    }
+}
+
+/// Serves a connection of the listener for leaf nodes until it ends.
+pub(crate) async fn serve_leaf(shared: Arc<Shared>, stream: TcpStream, address: SocketAddr) {
+    let (id, tls) = shared.with(|state| {
+        let tls = shared.gate().leaves.standard.as_ref().and_then(|gate| gate.tls.clone());
+        (Leafnodes(&mut state.router).accept(shared.now(), Some(address), nonce(), false), tls)
+    });
+    let (connection, evidence) =
+        (Registered::new(shared, id), Evidence { party: Party::Leaf, ..Evidence::default() });
+    match tls {
+        None => Pump::new(&connection, stream).run_client(Some(&evidence)).await,
+        Some(tls) => Box::pin(serve_tls(&connection, stream, &tls, Party::Leaf)).await,
     }
 }
 
@@ -39,7 +55,12 @@ async fn peek(stream: &TcpStream, deadline: Instant) -> Option<u8> {
 }
 
 /// Upstream: `createClientEx` in `server.go`.
-async fn serve_tls(connection: &Arc<Registered>, mut stream: TcpStream, tls: &Arc<Tls>) {
+async fn serve_tls(
+    connection: &Arc<Registered>,
+    mut stream: TcpStream,
+    tls: &Arc<Tls>,
+    party: Party,
+) {
     let is_first = tls.settings.handshake_first
         && match tls.settings.handshake_fallback {
             Some(delay) => peek(&stream, Instant::now() + delay).await == Some(TLS_RECORD),
@@ -58,7 +79,7 @@ async fn serve_tls(connection: &Arc<Registered>, mut stream: TcpStream, tls: &Ar
     match tls.accept(stream, deadline).await {
         Ok((stream, proof)) => {
             Pump::new(connection, stream)
-                .run_client(Some(&Evidence { proof: Some(proof), cookies: None }))
+                .run_client(Some(&Evidence { party, proof: Some(proof), cookies: None }))
                 .await;
         }
         Err(why) => connection.refuse(TLS_FAILURE, &why),
@@ -79,7 +100,7 @@ pub(crate) async fn serve_websocket(shared: Arc<Shared>, stream: TcpStream, addr
     let secure = async {
         match tls.accept(stream, deadline.min(Instant::now() + tls.settings.timeout)).await {
             Ok((stream, proof)) => client.serve(stream, Some(proof)).await,
-            Err(why) => client.register().refuse(TLS_FAILURE, &why),
+            Err(why) => client.register(false).refuse(TLS_FAILURE, &why),
         }
     };
     Box::pin(secure).await;
@@ -94,26 +115,32 @@ struct Upgrading {
 }
 
 impl Upgrading {
-    fn register(self) -> Arc<Registered> {
+    fn register(self, is_leaf: bool) -> Arc<Registered> {
         let Self { shared, listener, address, .. } = self;
-        let nonce = listener.gate.nonce();
-        let id =
-            shared.with(|state| state.router.accept_websocket(shared.now(), Some(address), nonce));
+        let (address, nonce) =
+            (Some(address), if is_leaf { nonce() } else { listener.gate.nonce() });
+        let id = shared.route(|router| match is_leaf {
+            true => Leafnodes(router).accept(shared.now(), address, nonce, true),
+            false => router.accept_websocket(shared.now(), address, nonce),
+        });
         Registered::new(shared, id)
     }
 
     async fn serve(self, mut stream: impl AsyncRead + AsyncWrite + Unpin, proof: Option<Proof>) {
-        let upgraded = timeout_at(self.deadline, self.listener.upgrade.accept(&mut stream)).await;
-        let connection = self.register();
-        let cookies = match upgraded.unwrap_or_else(|_| Err("handshake_timeout has passed".into()))
-        {
-            Ok(cookies) => Some(cookies),
+        let leaf_refusal = self.shared.gate().leaves.websocket_refusal().map(String::from);
+        let upgrade = self.listener.upgrade.accept(&mut stream, leaf_refusal.as_deref());
+        let upgraded = timeout_at(self.deadline, upgrade).await;
+        let upgraded = upgraded.unwrap_or_else(|_| Err("handshake_timeout has passed".into()));
+        let connection = self.register(upgraded.as_ref().is_ok_and(|upgraded| upgraded.is_leaf));
+        let Upgraded { cookies, is_leaf } = match upgraded {
+            Ok(upgraded) => upgraded,
             Err(why) => {
                 connection.refuse("WebSocket Handshake Failure", &why);
                 return drop(timeout(LINGER, shut_down(&mut stream)).await);
             }
         };
-        let evidence = Evidence { proof, cookies };
+        let party = if is_leaf { Party::Leaf } else { Party::Client };
+        let evidence = Evidence { party, proof, cookies: Some(cookies) };
         // A reload during the handshakes has not seen this client.
         if let Some(reason) = connection.shared.gate().rejects(&evidence) {
             connection.close(reason);

@@ -38,6 +38,7 @@ mod node_threads;
 mod operator;
 mod refusals;
 mod reload;
+mod remotes;
 mod routes_only;
 mod secrets;
 mod server;

@@ -1,4 +1,4 @@
-//! The ports for clients: the standard one, and the one for WebSocket.
+//! The ports for clients and leaf nodes.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -12,8 +12,9 @@ use tokio::time::sleep;
 
 use crate::LOG;
 use crate::config::Config;
+use crate::config::leaves::LEAFNODES;
 use crate::error::ServeError;
-use crate::handshake::{serve_client, serve_websocket};
+use crate::handshake::{serve_client, serve_leaf, serve_websocket};
 use crate::login::{Gate, check_stays_mapped};
 use crate::reload::{check_stays_closed, describe};
 use crate::server::most_sockets;
@@ -26,6 +27,7 @@ const BACKLOG: i32 = 4096;
 pub(crate) struct Listeners {
     standard: std::net::TcpListener,
     websocket: Option<std::net::TcpListener>,
+    leaves: Option<std::net::TcpListener>,
     pub(crate) addresses: Addresses,
 }
 
@@ -33,6 +35,7 @@ pub(crate) struct Listeners {
 pub(crate) struct Addresses {
     pub(crate) standard: SocketAddr,
     pub(crate) websocket: Option<SocketAddr>,
+    pub(crate) leaves: Option<SocketAddr>,
 }
 
 /// Listens on all addresses of IPv4 and IPv6, as Go does for `0.0.0.0`.
@@ -85,31 +88,37 @@ impl Listeners {
             let scheme = if own.tls.is_some() { "wss" } else { "ws" };
             tracing::info!(target: LOG, "Listening for websocket clients on {scheme}://{address}");
         }
+        let (leaves, third) = config.for_leaves().as_ref().map(bind).transpose()?.unzip();
+        if let Some(address) = third {
+            tracing::info!(target: LOG, "Listening for leafnode connections on {address}");
+        }
         Ok(Self {
             standard,
             websocket,
-            addresses: Addresses { standard: address, websocket: second },
+            leaves,
+            addresses: Addresses { standard: address, websocket: second, leaves: third },
         })
     }
 
     /// Accepts clients until it is dropped.
     pub(crate) async fn accept(self, shared: Arc<Shared>, threads: &SocketThreads) {
         let sockets = Arc::new(Semaphore::new(most_sockets().min(1 << 24)));
-        tokio::join!(accept(self.standard, &sockets, &shared, threads, serve_client), async {
-            if let Some(listener) = self.websocket {
-                accept(listener, &sockets, &shared, threads, serve_websocket).await;
-            }
-        });
+        tokio::join!(
+            accept(Some(self.standard), &sockets, &shared, threads, serve_client),
+            accept(self.websocket, &sockets, &shared, threads, serve_websocket),
+            accept(self.leaves, &sockets, &shared, threads, serve_leaf),
+        );
     }
 }
 
 async fn accept<F: Future<Output = ()> + Send + 'static>(
-    listener: std::net::TcpListener,
+    listener: Option<std::net::TcpListener>,
     sockets: &Arc<Semaphore>,
     shared: &Arc<Shared>,
     threads: &SocketThreads,
     serve: fn(Arc<Shared>, TcpStream, SocketAddr) -> F,
 ) {
+    let Some(listener) = listener else { return };
     let listener = match TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(target: LOG, "cannot accept clients: {error}"),
@@ -135,7 +144,7 @@ async fn accept<F: Future<Output = ()> + Send + 'static>(
 }
 
 impl Addresses {
-    /// The router's view of both listeners, given its view so far.
+    /// The router's view of the listeners, given its view so far.
     pub(crate) fn describe(
         self,
         config: &Config,
@@ -143,6 +152,7 @@ impl Addresses {
         identity: Identity,
     ) -> Result<(Identity, Limits), ServeError> {
         let (mut identity, mut limits) = describe(config, gate, self.standard, identity)?;
+        identity.leaves = config.leaf_settings(self.leaves);
         let budget = config.memory_budget()?;
         limits.memory_budget = budget.map(|budget| budget.bytes.try_into().unwrap_or(usize::MAX));
         if let (Some(address), Some(view), Some(websocket)) =
@@ -156,20 +166,32 @@ impl Addresses {
         Ok((identity, limits))
     }
 
-    /// The configuration that a reload can apply. A WebSocket listener keeps its address, and all its
-    /// settings if the new configuration has none. The memory budget stays.
+    /// The configuration that a reload can apply. A listener for WebSocket or leaves keeps its address, and all
+    /// its settings if the new configuration has none. The memory budget stays.
     pub(crate) fn reloadable(self, current: &Config, new: &Config) -> Result<Config, ServeError> {
         let websocket = new.websocket.clone().or_else(|| current.websocket.clone());
         let websocket = websocket.zip(self.websocket).map(|(mut own, address)| {
             own.host = Some(address.ip().to_string());
             own
         });
-        let new = Config { websocket, max_memory: current.max_memory, ..new.clone() };
+        let mut leaves = new.leaves.clone();
+        let listener = leaves.listener.take().or_else(|| current.leaves.listener.clone());
+        leaves.listener = listener.zip(self.leaves).map(|(mut own, address)| {
+            own.host = Some(address.ip().to_string());
+            own
+        });
+        leaves.default_domains.clone_from(&current.leaves.default_domains);
+        let new = Config { websocket, leaves, max_memory: current.max_memory, ..new.clone() };
         check_stays_mapped(current, &new)?;
-        if let (Some(before), Some(after)) = (current.for_websocket(), new.for_websocket()) {
+        let views = [
+            ("websocket", current.for_websocket().zip(new.for_websocket())),
+            (LEAFNODES, current.for_leaves().zip(new.for_leaves())),
+        ];
+        for (key, views) in views {
+            let Some((before, after)) = views else { continue };
             check_stays_closed(&before, &after)
                 .and_then(|()| check_stays_mapped(&before, &after))
-                .map_err(|why| new.refuse("websocket", why.to_string()))?;
+                .map_err(|why| new.refuse(key, why.to_string()))?;
         }
         Ok(new)
     }

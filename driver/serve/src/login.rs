@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use crate::callout::terms::{Asker, Terms};
 use crate::config::access::{ClientLimits, ConnectionType};
+use crate::config::leaves::{LEAFNODES, Leaves, remote_place};
 use crate::config::{Config, Credentials, GLOBAL, Login};
 use crate::error::ServeError;
 use crate::secrets::Claim;
@@ -35,6 +36,8 @@ pub(crate) struct Gate {
     names: Option<Names>,
     /// The other listener, in the gate of the standard one.
     pub(crate) websocket: Option<Arc<WebSocketGate>>,
+    /// The leaf connections, in the gate of the standard listener.
+    pub(crate) leaves: LeafGates,
     /// The user of clients without credentials, if they are admitted.
     anonymous: Option<Arc<User>>,
     /// The position of the login that `no_auth_user` names.
@@ -57,9 +60,69 @@ pub(crate) struct WebSocketGate {
     pub(crate) upgrade: Upgrade,
 }
 
+#[derive(Default)]
+pub(crate) struct LeafGates {
+    pub(crate) settings: Leaves,
+    /// That of the listener for leaves, if there is one.
+    pub(crate) standard: Option<Box<Gate>>,
+    /// That of the leaves at the listener for WebSocket, or why it admits none.
+    websocket: Option<Result<Box<Gate>, String>>,
+    /// Whether leaves have logins of their own, about which neither an operator nor a callout decides.
+    has_own_logins: bool,
+}
+
+impl LeafGates {
+    fn new(config: &Config, mapping: &[ConnectionType]) -> Result<Self, ServeError> {
+        for (position, remote) in config.leaves.remotes.iter().enumerate() {
+            crate::remotes::check(remote)
+                .map_err(|why| config.refuse(&remote_place(position), why))?;
+        }
+        let has_own_logins = config.has_leaf_logins();
+        // The clients' listeners do not have the leaves' own users.
+        let of_leaves = [ConnectionType::Leaf, ConnectionType::WebSocketLeaf];
+        let own_mapping =
+            config.for_leaves().as_ref().is_some_and(maps_certificates).then_some(&of_leaves[..]);
+        let mapping = if has_own_logins { own_mapping.unwrap_or_default() } else { mapping };
+        let gate = |view: Config, kind| {
+            let gate = view.check_logins().and_then(|()| Gate::for_listener(&view, kind, mapping));
+            gate.map(Box::new).map_err(|why| config.refuse(LEAFNODES, why.to_string()))
+        };
+        let websocket =
+            config.for_websocket_leaves().map(|view| gate(view, ConnectionType::WebSocketLeaf));
+        Ok(Self {
+            settings: config.leaves.clone(),
+            standard: config
+                .for_leaves()
+                .map(|view| gate(view, ConnectionType::Leaf))
+                .transpose()?,
+            websocket: websocket.map(|gate| gate.map_err(|why| why.to_string())),
+            has_own_logins,
+        })
+    }
+
+    /// The reason why no leaf may come through the listener for WebSocket, if any.
+    pub(crate) fn websocket_refusal(&self) -> Option<&str> {
+        match &self.websocket {
+            Some(gate) => gate.as_ref().err().map(String::as_str),
+            None => Some("the server has no port for leaf nodes"),
+        }
+    }
+}
+
+/// The other end of a connection.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) enum Party {
+    #[default]
+    Client,
+    Leaf,
+    /// A hub that this server has dialled for this account.
+    Hub(String),
+}
+
 /// What a client has presented in its handshakes.
 #[derive(Default)]
 pub(crate) struct Evidence {
+    pub(crate) party: Party,
     /// Present if it uses TLS.
     pub(crate) proof: Option<Proof>,
     /// Present if it uses WebSocket.
@@ -79,6 +142,11 @@ pub(crate) fn maps_certificates(config: &Config) -> bool {
         && (config.system_account.is_some() || !config.logins.is_empty());
     config.tls.as_ref().is_some_and(|tls| tls.verify_and_map)
         && (has_only_operators || config.logins.iter().any(is_mapped))
+}
+
+/// A random text for a new connection to sign.
+pub(crate) fn nonce() -> String {
+    BASE64_URL_SAFE_NO_PAD.encode([(); 2].map(|()| randomness::draw().to_le_bytes()).concat())
 }
 
 fn account_of(user: &User) -> &str {
@@ -110,9 +178,16 @@ pub(crate) fn check_stays_mapped(old: &Config, new: &Config) -> Result<(), Serve
 impl Gate {
     pub(crate) fn new(config: &Config) -> Result<Self, ServeError> {
         let view = config.for_websocket();
-        let mapping =
-            view.as_ref().is_some_and(maps_certificates).then_some(ConnectionType::WebSocket);
+        let of_leaves = config.for_leaves().filter(|_| !config.has_leaf_logins());
+        let listeners = [
+            (ConnectionType::Standard, Some(config)),
+            (ConnectionType::WebSocket, view.as_ref()),
+            (ConnectionType::Leaf, of_leaves.as_ref()),
+        ];
+        let mapping = listeners.into_iter().filter(|(_, view)| view.is_some_and(maps_certificates));
+        let mapping: &Vec<_> = &mapping.map(|(kind, _)| kind).collect();
         let mut gate = Self::for_listener(config, ConnectionType::Standard, mapping)?;
+        gate.leaves = LeafGates::new(config, mapping)?;
         gate.callout = Terms::new(config).map(Arc::new);
         if config.http_has_tls {
             let refuse = |why: String| config.refuse("https", why);
@@ -127,7 +202,6 @@ impl Gate {
                 let why = "authorization: the server has a list of users: add this login to it";
                 return Err(refuse(why.into()));
             }
-            let mapping = maps_certificates(config).then_some(ConnectionType::Standard);
             let own = view
                 .check_clients()
                 .and_then(|()| Self::for_listener(view, ConnectionType::WebSocket, mapping));
@@ -139,16 +213,16 @@ impl Gate {
         Ok(gate)
     }
 
-    /// `mapping` is the other listener, if certificates select the users there.
+    /// `mapping` has the listeners at which certificates select the users.
     fn for_listener(
         config: &Config,
         kind: ConnectionType,
-        mapping: Option<ConnectionType>,
+        mapping: &[ConnectionType],
     ) -> Result<Self, ServeError> {
         let maps = maps_certificates(config);
         // The name in a certificate is no secret, so it must not suffice at another listener.
         let needs_certificate = |login: &Login| {
-            has_only_a_name(config, login) && mapping.is_some_and(|other| login.allows(other))
+            has_only_a_name(config, login) && mapping.iter().any(|other| login.allows(*other))
         };
         let user = |login: &Login| {
             let mut user = User::default();
@@ -176,8 +250,20 @@ impl Gate {
         {
             // As in nats-server, a system account alone does not close the global one.
             let mut user = User::default();
-            let operates = logins.is_empty() && !config.reserves_operations();
+            let is_leaf = matches!(kind, ConnectionType::Leaf | ConnectionType::WebSocketLeaf);
+            let operates = logins.is_empty() && !config.reserves_operations() && !is_leaf;
             user.role = if operates { Role::Unrestricted } else { Role::Application };
+            if let Some(listener) =
+                config.leaves.listener.as_ref().filter(|_| is_leaf && logins.is_empty())
+            {
+                user.account.clone_from(&listener.account);
+                if listener.account == config.system_account_name() {
+                    user.role = Role::System;
+                }
+                if let Some(limits) = config.client_limits.get(account_of(&user)) {
+                    limits.impose(&mut user);
+                }
+            }
             Some(Arc::new(user)).filter(|_| logins.is_empty() || config.open_application_account)
         } else {
             None
@@ -201,6 +287,7 @@ impl Gate {
             logins,
             names,
             websocket: None,
+            leaves: LeafGates::default(),
             anonymous: anonymous.filter(|_| !maps),
             no_auth_user,
             callout: None,
@@ -217,16 +304,35 @@ impl Gate {
 
     /// The gates of all listeners.
     fn all(&self) -> impl Iterator<Item = &Self> {
-        [self].into_iter().chain(self.websocket.iter().map(|it| &it.gate))
+        [self]
+            .into_iter()
+            .chain(self.websocket.iter().map(|it| &it.gate))
+            .chain(self.leaves.standard.as_deref())
     }
 
     /// The gate of a client's listener.
     pub(crate) fn of(&self, evidence: &Evidence) -> &Self {
-        self.websocket.as_ref().filter(|_| evidence.cookies.is_some()).map_or(self, |it| &it.gate)
+        let of_leaves = self.leaves.websocket.as_ref().and_then(|gate| gate.as_deref().ok());
+        let own = match (&evidence.party, evidence.cookies.is_some()) {
+            (Party::Leaf, true) => of_leaves,
+            (Party::Leaf, false) => self.leaves.standard.as_deref(),
+            (_, true) => self.websocket.as_ref().map(|listener| &listener.gate),
+            (_, false) => None,
+        };
+        own.unwrap_or(self)
     }
 
-    /// The reason why a certificate that was accepted before a reload no longer is, if any.
+    /// Whether only the configuration decides about a login, and neither an operator nor a callout.
+    pub(crate) fn decides_alone(&self, evidence: &Evidence) -> bool {
+        evidence.party == Party::Leaf && self.leaves.has_own_logins
+    }
+
+    /// The reason why a handshake that was accepted before a reload no longer is, if any.
     pub(crate) fn rejects(&self, evidence: &Evidence) -> Option<&'static str> {
+        let is_websocket_leaf = evidence.party == Party::Leaf && evidence.cookies.is_some();
+        if is_websocket_leaf && self.leaves.websocket_refusal().is_some() {
+            return Some("Login Settings Changed");
+        }
         self.of(evidence).tls.as_ref()?.rejects(evidence.proof.as_ref()?)
     }
 
@@ -269,15 +375,13 @@ impl Gate {
             .all()
             .flat_map(|it| it.logins.iter().flat_map(|(_, user)| user).chain(&it.anonymous));
         self.callout.is_some()
+            || self.leaves.settings.remotes.iter().any(|remote| remote.account == GLOBAL)
             || users.any(|user| user.role != Role::System && user.account.is_empty())
     }
 
     /// A random text for a new connection if a user may have an nkey, and otherwise an empty one.
     pub(crate) fn nonce(&self) -> String {
-        if !self.has_keys {
-            return String::new();
-        }
-        BASE64_URL_SAFE_NO_PAD.encode([(); 2].map(|()| randomness::draw().to_le_bytes()).concat())
+        if self.has_keys { nonce() } else { String::new() }
     }
 
     fn has_key(&self, connect: &Connect) -> bool {
@@ -309,11 +413,15 @@ impl Gate {
     /// The party that decides about a client of either listener. With a callout, this removes the
     /// client's JWT, as nats-server does outside operator mode.
     pub(crate) fn verifier(&self, evidence: &Evidence, connect: &mut Connect) -> Verifier {
-        let Some(terms) = &self.callout else { return Verifier::Server };
+        let Some(terms) = self.callout.as_ref().filter(|_| !self.decides_alone(evidence)) else {
+            return Verifier::Server;
+        };
         connect.jwt = None;
         match self.of(evidence).named(connect, evidence.proof.as_ref()) {
             Some((credentials, user)) => {
                 let account = user.as_deref().map_or(GLOBAL, account_of);
+                // As in nats-server, `allowed_accounts` exempts no leaf.
+                let account = if evidence.party == Party::Leaf { GLOBAL } else { account };
                 terms.settings.verifier(credentials.name(), account)
             }
             None => Verifier::Service,

@@ -242,6 +242,9 @@ fn page(
         settings.borrow().add_to(varz);
         add_expiry(varz, &gate);
         gate.websocket.iter().for_each(|it| add_expiry(&mut varz["websocket"], &it.gate));
+        if let Some(own) = &gate.leaves.standard {
+            add_expiry(&mut varz["leaf"], own);
+        }
     }
     Some(page)
 }

@@ -122,11 +122,14 @@ pub(crate) fn preventing_switch(old: &Config, new: &Config) -> Vec<String> {
 /// The names of the changed settings that hold for the life of a server.
 fn changes_of_process(old: &Config, new: &Config) -> impl Iterator<Item = String> + use<> {
     let websocket = |it: &Config| it.for_websocket().map(|it| (it.host, it.port));
+    let leaves = |config: &Config| config.for_leaves().map(|view| (view.host, view.port));
     let differences = [
         ("server_name", old.server_name != new.server_name),
         ("host", old.host != new.host),
         ("port", old.port != new.port),
         ("websocket.listen", websocket(old) != websocket(new)),
+        ("leafnodes.listen", leaves(old) != leaves(new)),
+        ("default_js_domain", old.leaves.default_domains != new.leaves.default_domains),
         ("http", (&old.http, old.http_has_tls) != (&new.http, new.http_has_tls)),
         ("trace_file", old.trace_file != new.trace_file),
         ("threads", old.threads != new.threads),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use data_encoding::BASE32_NOPAD;
 use jetwake_net::randomness;
-use jetwake_router::{Connection, ConnectionId, Identity, Router};
+use jetwake_router::{Connection, ConnectionId, Identity, Leaf, Router};
 use jetwake_tokio::monitor::Monitor;
 use jetwake_tokio::open_files;
 use tokio::runtime::{Handle, Runtime};
@@ -26,6 +26,7 @@ use crate::listeners::{Addresses, Listeners, local_url};
 use crate::login::Gate;
 use crate::monitoring::Monitoring;
 use crate::operator::Authority;
+use crate::remotes;
 use crate::shared::Shared;
 use crate::socket_threads::SocketThreads;
 
@@ -218,6 +219,12 @@ impl Server {
         Some(local_url(if has_tls { "wss" } else { "ws" }, self.addresses.websocket?))
     }
 
+    /// The URL at which a leaf node on this machine connects, if there is a listener for it.
+    pub fn leaf_url(&self) -> Option<String> {
+        let has_tls = self.shared.gate().leaves.standard.as_ref()?.tls.is_some();
+        Some(local_url(if has_tls { "tls" } else { "nats" }, self.addresses.leaves?))
+    }
+
     /// Moves the clients to other servers: stops accepting, hands over the leadership of its groups,
     /// and after the grace period disconnects the clients one by one. Returns when none is left.
     pub async fn lame_duck(&self) {
@@ -284,8 +291,10 @@ fn threads_ended() -> ServeError {
     ServeError::setting("server", "its threads have ended")
 }
 
+/// Whether a connection is that of a client or a leaf node. One to a hub stays for as long as those do.
 fn is_outside_client(connection: &Connection) -> bool {
     connection.client().is_some_and(|client| !client.is_internal())
+        && !connection.leaf().is_some_and(Leaf::is_dialled)
 }
 
 fn client_ids(shared: &Shared) -> Vec<ConnectionId> {
@@ -334,6 +343,7 @@ async fn run_clients(
     tokio::spawn(async move { for_timers.keep_time().await });
     tokio::spawn(Gate::watch_expiry(shared.gate.subscribe()));
     tokio::spawn(monitoring.answer_requests());
+    tokio::spawn(remotes::supervise(Arc::clone(&shared), accepts.clone()));
     // The threads outlive the listeners, which a lame duck closes.
     let threads = Arc::new(threads);
     let (accepting, in_turn) = (Arc::clone(&shared), Arc::clone(&threads));

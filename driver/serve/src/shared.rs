@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use jetwake::Time;
 use jetwake::event::ClientEvent;
-use jetwake_router::{ConnectionId, Router};
+use jetwake_auth::{KeyKind, PublicKey};
+use jetwake_router::{ConnectionId, Leafnodes, Router, User};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
@@ -149,6 +150,26 @@ impl Shared {
         Arc::clone(&self.gate.borrow())
     }
 
+    /// Whether an account that the configuration names is valid, in operator mode. Any other is.
+    pub(crate) fn honours(&self, account: &str) -> bool {
+        let Some((authority, key)) =
+            self.authority.as_ref().zip(PublicKey::parse(KeyKind::Account, account))
+        else {
+            return true;
+        };
+        authority
+            .standing()
+            .registry
+            .account(key)
+            .is_some_and(|claims| claims.is_valid(wall_clock()))
+    }
+
+    /// The user of a connection to a hub, unless its account is not valid.
+    pub(crate) fn user_of_remote(&self, account: &str) -> Option<Arc<User>> {
+        let gate = self.gate();
+        self.honours(account).then(|| gate.within_account(Arc::new(gate.user_of(account))))
+    }
+
     pub(crate) fn with<T>(&self, act: impl FnOnce(&mut State) -> T) -> T {
         let mut guard = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let result = act(&mut guard);
@@ -158,7 +179,7 @@ impl Shared {
             woken.extend(tasks.get(id).cloned().flatten());
         }
         let node = node.take_if(|waiting| waiting.is_over(router) || !settings.is_empty());
-        let denials = router.take_denials();
+        let (denials, notices) = (router.take_denials(), Leafnodes(router).take_notices());
         if let Some(due) = router.deadline().filter(|due| armed.is_none_or(|armed| *due < armed)) {
             *armed = Some(due);
             self.rearm.notify_one();
@@ -170,6 +191,9 @@ impl Shared {
         drop(guard);
         node.map(|waiting| waiting.waker).into_iter().chain(woken).for_each(Waker::wake);
         denials.into_iter().for_each(|text| self.denials.log(text));
+        for notice in notices {
+            tracing::info!(target: crate::LOG, "{notice}");
+        }
         result
     }
 

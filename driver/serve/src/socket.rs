@@ -14,8 +14,9 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use jetwake_auth::Verifier;
+use jetwake_net::text::printable;
 use jetwake_net::transport::routes::Route;
-use jetwake_router::{Connect, Connection, ConnectionId, Limits, Router, User};
+use jetwake_router::{Connect, Connection, ConnectionId, Limits, User};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Sleep, sleep, sleep_until, timeout};
 
@@ -23,7 +24,7 @@ use crate::LOG;
 use crate::admission::Admission;
 use crate::drain::{MAX_DRAIN, SHUTDOWN};
 use crate::guests::{Habit, IDLE, OverTcp, Seat};
-use crate::login::{Evidence, Gate};
+use crate::login::{Evidence, Gate, Party};
 use crate::secrets::Claim;
 use crate::shared::{Shared, State};
 
@@ -77,6 +78,9 @@ impl Registered {
     async fn log_in(self: &Arc<Self>, login: Login, evidence: Option<&Evidence>) {
         let (Login { mut connect, nonce, current }, none) = (login, Evidence::default());
         let (gate, evidence) = (self.shared.gate(), evidence.unwrap_or(&none));
+        if let Party::Hub(account) = &evidence.party {
+            return self.admit(self.shared.user_of_remote(account));
+        }
         if let Some(reason) = gate.rejects(evidence) {
             return self.close(reason);
         }
@@ -84,7 +88,7 @@ impl Registered {
             return admission.apply(self);
         }
         evidence.cookies.iter().for_each(|cookies| cookies.complete(&mut connect));
-        if self.shared.authority.is_some() {
+        if self.shared.authority.is_some() && !gate.decides_alone(evidence) {
             return Box::pin(Admission::seek(self, &gate, evidence, &connect)).await;
         }
         let verifier = gate.verifier(evidence, &mut connect);
@@ -108,7 +112,7 @@ impl Registered {
             if let Some(key) = key.filter(|_| holds) {
                 let _ = self.signed.set(key);
             }
-            admitted = holds.then_some(user);
+            admitted = (holds && self.shared.honours(&user.account)).then_some(user);
         }
         // A configured user that a reload has removed must connect again to become another.
         if admitted.is_none() && verifier != Verifier::Server && current.is_none() {
@@ -145,10 +149,14 @@ impl Registered {
     }
 
     fn write_deadline(&self) -> Duration {
-        let is_route =
-            |router: &mut Router| router.connection(self.id).is_some_and(|it| it.route().is_some());
         let gate = self.shared.gate();
-        if self.shared.route(is_route) { gate.route_write_deadline } else { gate.write_deadline }
+        self.shared.route(|router| match router.connection(self.id) {
+            Some(connection) if connection.route().is_some() => gate.route_write_deadline,
+            Some(connection) if connection.leaf().is_some() => {
+                gate.leaves.settings.write_deadline.unwrap_or(gate.write_deadline)
+            }
+            _ => gate.write_deadline,
+        })
     }
 
     /// Takes output that counts as written at once.
@@ -184,6 +192,27 @@ impl Drop for Registered {
             client.address.map(|it| it.to_string()).unwrap_or_default(),
             self.cause.get().map_or("", |it| it),
         );
+        if let Some(leaf) = connection.leaf() {
+            let error = leaf
+                .error
+                .as_ref()
+                .map(|error| format!(": {}", printable(error)))
+                .unwrap_or_default();
+            let reason =
+                if reason == "Client Closed" { "the other side has closed it" } else { reason };
+            let text = format_args!(
+                "leaf connection closed: {reason}{cause}{error} name={:?} cid={cid} address={address} user={user:?}",
+                leaf.name
+            );
+            return match (leaf.has_joined(), leaf.is_dialled()) {
+                (true, _) if reason == SHUTDOWN => tracing::info!(target: LOG, "{text}"),
+                (true, _) => self.shared.disconnections.log(text),
+                // The remote logs its own failures, and a probe is none.
+                (false, true) => {}
+                (false, false) if connection.closed() == Some("Client Closed") => {}
+                (false, false) => self.shared.failed_logins.log(text),
+            };
+        }
         let text = format_args!(
             "client disconnected: {reason}{cause} cid={cid} address={address} user={user:?}"
         );

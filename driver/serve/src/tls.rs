@@ -28,14 +28,13 @@ use tokio_rustls::rustls::server::{
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{
     CipherSuite, DigitallySignedStruct, DistinguishedName, Error, ProtocolVersion, RootCertStore,
-    ServerConfig, SignatureScheme, version,
+    ServerConfig, SignatureScheme,
 };
 use tokio_rustls::server::TlsStream;
 use x509_parser::prelude::{X509Certificate, parse_x509_certificate};
 
 use crate::aside;
 use crate::config::ClientTls;
-use crate::config::access::TlsVersion;
 
 /// Parts of the errors of rustls, each with a remedy.
 const REMEDIES: [(&str, &str); 10] = [
@@ -126,6 +125,13 @@ impl ClientCertVerifier for Naming {
     }
 }
 
+/// Whether a certificate's key is among the pins, if there are any.
+pub(crate) fn is_pinned(pins: &[[u8; 32]], certificate: Option<&CertificateDer<'_>>) -> bool {
+    let parsed = || certificate.and_then(|der| parse_x509_certificate(der).ok());
+    let key = || parsed().map(|(_, parsed)| digest(&SHA256, parsed.public_key().raw));
+    pins.is_empty() || key().is_some_and(|key| pins.iter().any(|pin| pin == key.as_ref()))
+}
+
 fn presented<'a>(chain: impl Iterator<Item = &'a CertificateDer<'a>>) -> String {
     format!(" (presented: {})", describe(&chain.collect::<Vec<_>>()))
 }
@@ -190,10 +196,7 @@ pub(crate) struct Tls {
 impl Tls {
     pub(crate) fn load(tls: &ClientTls, is_optional: bool) -> Result<Self, String> {
         let provider = Arc::new(algorithms::provider(tls)?);
-        let versions = match tls.min_version {
-            TlsVersion::V1_2 => &[&version::TLS13, &version::TLS12][..],
-            TlsVersion::V1_3 => &[&version::TLS13],
-        };
+        let versions = algorithms::versions(tls);
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
         let builder = builder.with_protocol_versions(versions).map_err(|why| explain(&why))?;
         let (mut files, mut certificates) = (Vec::new(), Vec::new());
@@ -324,9 +327,7 @@ impl Tls {
     }
 
     fn is_pinned(&self, proof: &Proof) -> bool {
-        let pins = &self.settings.pinned_certs;
-        let key = || proof.certificate().map(|it| digest(&SHA256, it.public_key().raw));
-        pins.is_empty() || key().is_some_and(|key| pins.iter().any(|pin| pin == key.as_ref()))
+        is_pinned(&self.settings.pinned_certs, proof.chain.first())
     }
 
     /// The reason to close a connection whose handshake has succeeded with earlier settings, if any.

@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tungstenite::protocol::frame::FrameHeader;
 use tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
 
-use self::frames::Decoder;
+use self::frames::{Decoder, unmask};
 
 /// Maximum payload of a frame to a client.
 const FRAME_BYTES: usize = 64 * 1024;
@@ -48,15 +48,29 @@ impl<S: AsyncWrite + Unpin, R> Framed<S, R> {
         Self { stream, decoder: Decoder::default(), output: Bytes::new(), reason: Some(reason) }
     }
 
+    /// The end of a connection that this server has opened.
+    pub(crate) fn to_server(stream: S, reason: R) -> Self {
+        let mut this = Self::new(stream, reason);
+        this.decoder.is_from_server = true;
+        this
+    }
+
     /// Makes the next frame from the start of these parts, and returns the length of its payload.
     fn frame(&mut self, opcode: OpCode, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         let length = parts.iter().map(|it| it.len()).sum::<usize>().min(FRAME_BYTES);
-        let header = FrameHeader { opcode, ..FrameHeader::default() };
+        let mask = self
+            .decoder
+            .is_from_server
+            .then(|| (jetwake_net::randomness::draw() as u32).to_le_bytes());
+        let header = FrameHeader { opcode, mask, ..FrameHeader::default() };
         let end = header.len(length as u64) + length;
         let mut frame = Vec::with_capacity(end);
         header.format(length as u64, &mut frame).map_err(io::Error::other)?;
         for part in parts {
             frame.extend_from_slice(&part[..part.len().min(end - frame.len())]);
+        }
+        if let Some(mut mask) = mask {
+            unmask(&mut frame[end - length..], &mut mask);
         }
         self.output = frame.into();
         Ok(length)

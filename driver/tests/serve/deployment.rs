@@ -338,7 +338,7 @@ fn a_test_names_the_feature_or_the_guard_that_would_be_lost() {
     ] {
         test(unused).succeeds();
     }
-    for used in ["http_base_path: '/nats'", "leafnodes { remotes: [{}] }", "max_sub_tokens: 4"] {
+    for used in ["http_base_path: '/nats'", "gateway { name: a }", "max_sub_tokens: 4"] {
         test(used).fails(1, "does not support");
     }
 }

@@ -18,6 +18,7 @@ pub enum JetStreamLimits {
 #[derive(Debug)]
 pub(crate) struct Limits {
     pub(crate) connections: usize,
+    pub(crate) leaves: usize,
     /// These two apply to each connection.
     pub(crate) subscriptions: usize,
     pub(crate) payload: usize,
@@ -28,6 +29,7 @@ pub(crate) struct Limits {
 impl Limits {
     pub(super) const NONE: Self = Self {
         connections: usize::MAX,
+        leaves: usize::MAX,
         subscriptions: usize::MAX,
         payload: usize::MAX,
         disallows_bearer: false,
@@ -36,10 +38,10 @@ impl Limits {
 
     /// `added` is the same object, unless the claims are of version 1.
     pub(super) fn read(fields: Fields<'_>, added: Fields<'_>) -> Result<Self, Refusal> {
-        // These have no effect, but nats-server refuses a wrong type.
+        // It has no effect, but nats-server refuses a wrong type.
         fields.integer("data")?;
-        fields.integer("leaf")?;
         Ok(Self {
+            leaves: limit(fields.integer("leaf")?),
             connections: limit(fields.integer("conn")?),
             subscriptions: limit(fields.integer("subs")?),
             payload: limit(fields.integer("payload")?),

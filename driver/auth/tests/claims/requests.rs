@@ -17,6 +17,7 @@ fn a_request_describes_the_server_and_the_client() {
         TlsSession { version: "1.3".into(), cipher: "C".into(), verified_chain: vec![vec![0; 49]] };
     let host = "::ffff:10.1.2.3".parse().ok();
     let applicant = Applicant {
+        is_leaf: false,
         id: 7,
         host,
         is_websocket: true,

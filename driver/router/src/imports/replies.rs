@@ -26,7 +26,7 @@ use crate::table::Key;
 use crate::trace::{self, Crossing};
 use crate::{ConnectionId, Router, pulls};
 
-const PREFIX: &[u8] = b"_R_.";
+pub(crate) const PREFIX: &[u8] = b"_R_.";
 /// A consumer's ack subject crosses unchanged. The account imports it as a service.
 const ACK: &[u8] = b"$JS.ACK.";
 /// The memory that one account's open requests may take. Beyond it, the oldest are forgotten.

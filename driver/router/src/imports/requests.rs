@@ -21,7 +21,7 @@ use crate::sharing::{Grant, SharingKind};
 use crate::trace::{self, Crossing};
 use crate::{ConnectionId, Router};
 
-const INFO: &str = "Nats-Request-Info";
+pub(crate) const INFO: &str = "Nats-Request-Info";
 /// The end of a fast batch's reply subject, which JetStream must read.
 const FAST_BATCH: &[u8] = b".$FI";
 
@@ -50,7 +50,7 @@ impl<'a> Requester<'a> {
         Self { origin, client: None, is_on_behalf: !is_request && !is_ack(to), first: None }
     }
 
-    pub(super) const fn on_behalf(origin: Origin<'a>) -> Self {
+    pub(crate) const fn on_behalf(origin: Origin<'a>) -> Self {
         Self { origin, client: None, is_on_behalf: true, first: None }
     }
 }
@@ -61,7 +61,7 @@ fn is_ack(subject: &[u8]) -> bool {
 }
 
 /// Whether a message to this subject would direct JetStream. Upstream: `jsReservedKind`.
-pub(super) fn is_for_jetstream(subject: &[u8]) -> bool {
+pub(crate) fn is_for_jetstream(subject: &[u8]) -> bool {
     let Some(rest) = subject.strip_prefix(b"$JS.") else { return false };
     let mut tokens = rest.split(|byte| *byte == b'.');
     matches!(tokens.next(), Some(b"API" | b"ACK" | b"FC" | b"SNAPSHOT"))

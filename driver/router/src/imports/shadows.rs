@@ -48,6 +48,15 @@ impl Shadows {
     }
 }
 
+/// The importers' entries whose shadow an entry is.
+pub(crate) fn originals_of(router: &Router, shadow: usize) -> impl Iterator<Item = usize> {
+    of(&router.imports.shadows.by_shadow, shadow).map(|(_, original)| original)
+}
+
+pub(crate) fn shadows_of(router: &Router, original: usize) -> Vec<usize> {
+    of(&router.imports.shadows.by_original, original).map(|(_, shadow)| shadow).collect()
+}
+
 /// Adds or removes the shadows of an entry that has gained its first subscriber, or lost its last.
 #[inline]
 pub(crate) fn follow(router: &mut Router, original: usize, key: &Key, is_present: bool) {

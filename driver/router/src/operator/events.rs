@@ -168,7 +168,7 @@ impl Router {
 
     /// Publishes the statistics of each account that has clients here.
     pub fn report_accounts(&mut self) {
-        let used = self.accounts.spaces().filter(|it| self.accounts.usage(*it).clients > 0);
+        let used = self.accounts.spaces().filter(|it| self.accounts.usage(*it).has_connections());
         for space in used.collect::<Vec<_>>() {
             self.report_account(space);
         }
@@ -198,17 +198,17 @@ impl Router {
             "acc": self.accounts.public_name(client.space),
             "user": client.user().map(|user| &user.name).or(claimed),
             "name": client.connect.name, "lang": client.connect.lang, "ver": client.connect.version,
-            "kind": "Client", "client_type": client.kind(),
+            "kind": client.kind(), "client_type": client.protocol(),
         })))
     }
 
     /// Counts and reports a client that has logged in, unless a reload has only checked it again.
     pub(crate) fn report_login(&mut self, id: ConnectionId) {
         let client = self.client_mut(id);
-        let space = client.space;
+        let (space, venue) = (client.space, client.venue());
         if !client.is_internal() && !std::mem::replace(&mut client.has_joined, true) {
-            self.accounts.usage_mut(space).clients += 1;
-            seats::follow(self, space, id, true);
+            *self.accounts.usage_mut(space).count_mut(venue.guest) += 1;
+            seats::follow(self, venue, id, true);
             self.emit(&format!("$SYS.ACCOUNT.{}.CONNECT", self.token(space)), |it| {
                 let client = it.client_info(&it.connections[id.0]);
                 it.advisory("client_connect", json!({ "client": client }))
@@ -237,6 +237,9 @@ impl Router {
         }
         if ended.closed() == Some(AUTHORIZATION) {
             self.emit(&self.server_subject("CLIENT.AUTH.ERR"), event);
+        }
+        if client.leaf.is_some() {
+            return self.sweep();
         }
         let Connection { started, number, last_input, received, sent, closed, .. } = *ended;
         let blank = Connection::new(started, number, Peer::Client(Box::new(client.remains())));

@@ -69,6 +69,7 @@ impl Listing<'_> {
             let Some(client) = connection.client().filter(|_| !wants_mqtt) else { return false };
             // A client has no account before its login.
             !client.is_internal()
+                && client.leaf.is_none()
                 && scope.is_none_or(|space| client.user().is_some() && client.space == space)
                 && cid.is_none_or(|cid| cid == connection.number)
                 && user.is_none_or(|name| client.user().is_some_and(|user| user.name == name))
@@ -133,6 +134,36 @@ impl Listing<'_> {
         json!({ "num_routes": routes.len(), "routes": routes })
     }
 
+    pub(super) fn leafz(&self) -> Value {
+        let Self { router, scope, options } = *self;
+        let with_subjects = options.is_set("subscriptions") || options.is_set("subs");
+        let mut room = MAX_LISTED;
+        let describe = |id: ConnectionId| {
+            let connection = &router.connections[id.0];
+            let (client, leaf) = connection.client().zip(connection.leaf())?;
+            scope.is_none_or(|space| space == client.space).then_some(())?;
+            let Connection { number, received, sent, .. } = *connection;
+            let mut entry = json!({
+                "id": number, "name": leaf.name, "is_spoke": leaf.is_spoke, "is_isolated": leaf.is_isolated,
+                "account": router.accounts.public_name(client.space), "websocket": client.is_websocket,
+                "ip": client.address.map(|address| address.ip().to_canonical().to_string()),
+                "port": client.address.map(|address| address.port()), "compression": "off",
+                "in_msgs": received.messages, "in_bytes": received.bytes, "out_msgs": sent.messages,
+                "out_bytes": sent.bytes, "subscriptions": leaf.entries.len(), "pending_size": connection.pending(),
+            });
+            if with_subjects && let Some(left) = room.checked_sub(client.held) {
+                let subject = |entry: &usize| {
+                    String::from_utf8_lossy(&router.table.entries[*entry].key.subject)
+                };
+                entry["subscriptions_list"] = leaf.entries.iter().map(subject).collect();
+                room = left;
+            }
+            Some(entry)
+        };
+        let leaves: Vec<_> = router.leaves.joined().filter_map(describe).collect();
+        json!({ "leafnodes": leaves.len(), "leafs": leaves })
+    }
+
     pub(super) fn subsz(&self) -> Result<Value, String> {
         let Self { router, scope, options } = *self;
         let test = options.text("test").map(str::as_bytes);
@@ -180,7 +211,7 @@ impl Listing<'_> {
                 json!({ "rid": number, "remote_name": connection.route(), "pending_size": connection.pending() })
             }
             Some(client) => without_empty(json!({
-                "cid": number, "kind": "Client", "type": client.kind(), "pending_bytes": connection.pending(),
+                "cid": number, "kind": "Client", "type": client.protocol(), "pending_bytes": connection.pending(),
                 "ip": client.address.map(|it| it.ip().to_canonical().to_string()), "port": client.address.map(|it| it.port()),
                 "name": client.connect.name, "lang": client.connect.lang, "version": client.connect.version,
                 "account": client.user().map(|_| self.router.accounts.public_name(client.space)),

@@ -79,7 +79,7 @@ impl Router {
     /// The advisory about an account's connections, if it has any here.
     pub fn account_connections(&mut self, account: &str) -> Option<Value> {
         let space =
-            self.accounts.find(account).filter(|it| self.accounts.usage(*it).clients > 0)?;
+            self.accounts.find(account).filter(|it| self.accounts.usage(*it).has_connections())?;
         Some(self.advisory("account_connections", self.account_stats(space)))
     }
 
@@ -98,7 +98,7 @@ impl Router {
             "routez" => Ok(listing.routez()),
             "accountz" => Ok(self.accountz(scope)),
             "accstatz" => Ok(self.accstatz(scope, options)),
-            "leafz" => Ok(json!({ "leafnodes": 0, "leafs": [] })),
+            "leafz" => Ok(listing.leafz()),
             "gatewayz" => Ok(json!({ "outbound_gateways": {}, "inbound_gateways": {} })),
             _ => return None,
         };
@@ -114,15 +114,24 @@ impl Router {
         self.routes.values().map(|id| &self.connections[id.0])
     }
 
-    /// The subscriptions of clients and routes.
+    /// The subscriptions of clients, routes and leaf connections.
     pub(super) fn subscription_count(&self) -> usize {
-        let remote: usize = self.open_routes().map(Connection::subscriptions).sum();
+        let leaves = self.leaves.joined().map(|id| &self.connections[id.0]);
+        let remote: usize = self.open_routes().chain(leaves).map(Connection::subscriptions).sum();
         self.table.subscriptions.len() + remote
     }
 
     fn varz(&self) -> Value {
         let Self { identity, limits, counters, .. } = self;
         let started = self.events.started.unwrap_or(self.now);
+        let own = &identity.leaves;
+        let leaf = match own.port {
+            0 => json!({}),
+            port => json!({
+                "host": own.host, "port": port, "auth_timeout": own.auth_timeout.as_secs_f64(),
+                "tls_required": own.tls_required, "tls_verify": own.tls_verify,
+            }),
+        };
         let websocket = identity.websocket.as_ref().map_or(json!({}), |it| json!({ "host": it.host, "port": it.port, "advertise": it.advertise, "no_tls": !it.has_tls }));
         let mut varz = json!({
             "version": NATS_VERSION, "jetwake": env!("CARGO_PKG_VERSION"), "proto": 1, "go": "none",
@@ -136,13 +145,13 @@ impl Router {
             "auth_timeout": limits.auth_timeout.as_secs_f64(),
             "start": GoTime::from_time(started), "uptime": span(self.now.since(started)),
             "connections": counters.clients, "total_connections": counters.total_clients,
-            "routes": self.routes.len(), "remotes": self.routes.len(), "leafnodes": 0,
+            "routes": self.routes.len(), "remotes": self.routes.len(), "leafnodes": self.leaves.joined().count(),
             "in_msgs": counters.received.messages, "in_bytes": counters.received.bytes,
             "out_msgs": counters.sent.messages, "out_bytes": counters.sent.bytes,
             "slow_consumers": counters.slow_consumers, "subscriptions": self.subscription_count(),
             "client_memory": counters.client_memory, "permission_denials": counters.denials,
             "failed_logins": counters.failed_logins, "websocket": websocket, "ws_connect_urls": self.websocket_urls(),
-            "system_account": self.accounts.public_name(Space::System),
+            "system_account": self.accounts.public_name(Space::System), "leaf": leaf,
         });
         varz.as_object_mut()
             .into_iter()
@@ -181,7 +190,7 @@ impl Router {
             "account_name": name(space), "name_tag": name(space), "is_system": space == Space::System,
             "update_time": self.events.started.map(GoTime::from_time), "expired": false, "complete": true,
             "jetstream_enabled": self.identity.jetstream && self.accounts.has_jetstream(space),
-            "leafnode_connections": 0, "client_connections": usage.clients,
+            "leafnode_connections": usage.leaves, "client_connections": usage.clients,
             "subscriptions": usage.subscriptions, "sublist_stats": { "num_subscriptions": usage.subscriptions },
         });
         json!({ "system_account": name(Space::System), "account_detail": detail })
@@ -195,21 +204,22 @@ impl Router {
         };
         let shown = self.accounts.spaces().filter(|&space| {
             scope.map_or_else(|| is_named(space), |scope| scope == space)
-                && (with_unused || self.accounts.usage(space).clients > 0)
+                && (with_unused || self.accounts.usage(space).has_connections())
         });
         json!({ "account_statz": shown.map(|it| self.account_stats(it)).collect::<Vec<_>>() })
     }
 
     pub(super) fn account_stats(&self, space: Space) -> Value {
         let (name, usage) = (self.accounts.public_name(space), self.accounts.usage(space));
-        let data = |clients, routes| {
-            let (all, none) = (sum([clients, routes]), traffic(Traffic::default()));
-            json!({ "msgs": all.messages, "bytes": all.bytes, "routes": traffic(routes), "gateways": none, "leafs": none })
+        let data = |clients, routes, leaves| {
+            let (all, none) = (sum([clients, routes, leaves]), traffic(Traffic::default()));
+            json!({ "msgs": all.messages, "bytes": all.bytes, "routes": traffic(routes), "gateways": none, "leafs": traffic(leaves) })
         };
         json!({
-            "acc": name, "name": name, "conns": usage.clients, "leafnodes": 0, "total_conns": usage.clients,
+            "acc": name, "name": name, "conns": usage.clients, "leafnodes": usage.leaves, "total_conns": usage.clients + usage.leaves,
             "num_subscriptions": usage.subscriptions, "slow_consumers": usage.slow_consumers,
-            "sent": data(usage.to_clients, usage.to_routes), "received": data(usage.from_clients, usage.from_routes),
+            "sent": data(usage.to_clients, usage.to_routes, usage.to_leaves),
+            "received": data(usage.from_clients, usage.from_routes, usage.from_leaves),
         })
     }
 }
@@ -218,17 +228,23 @@ impl Router {
 fn by_kind(counters: &Counters, accounts: &Accounts) -> impl Iterator<Item = (String, Value)> {
     let received = sum(accounts.usages().map(|it| it.from_clients));
     let sent = sum(accounts.usages().map(|it| it.to_clients));
-    let kinds = |clients: u64, routes: u64| json!({ "clients": clients, "routes": routes, "gateways": 0, "leafs": 0 });
-    let slow_clients = counters.slow_consumers - counters.slow_routes;
+    let kinds = |clients: u64, routes: u64, leaves: u64| json!({ "clients": clients, "routes": routes, "gateways": 0, "leafs": leaves });
+    let slow_clients = counters.slow_consumers - counters.slow_routes - counters.slow_leaves;
     [
         ("in_client_msgs", received.messages.into()),
         ("in_client_bytes", received.bytes.into()),
         ("out_client_msgs", sent.messages.into()),
         ("out_client_bytes", sent.bytes.into()),
         ("stalled_clients", counters.stalls.into()),
-        ("stale_connections", (counters.stale_clients + counters.stale_routes).into()),
-        ("stale_connection_stats", kinds(counters.stale_clients, counters.stale_routes)),
-        ("slow_consumer_stats", kinds(slow_clients, counters.slow_routes)),
+        (
+            "stale_connections",
+            (counters.stale_clients + counters.stale_routes + counters.stale_leaves).into(),
+        ),
+        (
+            "stale_connection_stats",
+            kinds(counters.stale_clients, counters.stale_routes, counters.stale_leaves),
+        ),
+        ("slow_consumer_stats", kinds(slow_clients, counters.slow_routes, counters.slow_leaves)),
     ]
     .into_iter()
     .map(|(key, value)| (key.into(), value))

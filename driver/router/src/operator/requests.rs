@@ -92,14 +92,21 @@ fn is_for_operators(router: &Router, tokens: &[&str]) -> bool {
     }
 }
 
+/// Passes a request to this server's driver, and to the other servers unless each has its own copy.
+fn ask_servers(router: &mut Router, space: Space, request: &Message<'_>) {
+    router.queue_request(space, request);
+    if !router.leaves.is_confined() {
+        router.broadcast(&Frame::Request(space, *request));
+    }
+}
+
 /// Takes a request that has entered the system account through an import, if the servers answer it.
 pub(crate) fn take_imported_request(router: &mut Router, request: &Message<'_>) -> bool {
     let subject = str::from_utf8(request.subject).unwrap_or_default();
     let tokens: Vec<_> = subject.strip_prefix("$SYS.REQ.").unwrap_or_default().split('.').collect();
     let is_taken = !request.reply.is_empty() && is_for_operators(router, &tokens);
     if is_taken && !router.traces.is_dry_run() {
-        router.queue_request(Space::System, request);
-        router.broadcast(&Frame::Request(Space::System, *request));
+        ask_servers(router, Space::System, request);
     }
     is_taken
 }
@@ -126,9 +133,7 @@ impl Router {
         match subject {
             _ if self.traces.is_dry_run() => {}
             Some(subject) => {
-                let message = Message { subject: subject.as_bytes(), ..message };
-                self.queue_request(space, &message);
-                self.broadcast(&Frame::Request(space, message));
+                ask_servers(self, space, &Message { subject: subject.as_bytes(), ..message });
             }
             None => {
                 let info = json!({ "data": self.user_info(id), "server": self.describe_server() });

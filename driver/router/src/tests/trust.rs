@@ -82,7 +82,13 @@ fn a_dry_run_from_a_server_of_the_previous_release_delivers_nothing() {
         let (router, mut frame) = (&mut mesh.routers[0], Vec::new());
         let space = router.accounts.served(0).unwrap();
         let routed = Routed { space, to: b"a", audience: Audience::Clients, message };
-        let order = Order { leg: Leg::First, queues: b"", trail: b"", hop: b"" };
+        let order = Order {
+            leg: Leg::First,
+            queues: b"",
+            trail: b"",
+            hop: b"",
+            origin: Default::default(),
+        };
         Frame::Message(routed, order).write(&router.accounts, &mut frame);
         router.receive(NOW, route.1, &frame);
         assert_eq!(mesh.read(subscriber).is_empty(), is_dry_run);

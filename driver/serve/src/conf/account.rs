@@ -13,8 +13,8 @@ pub(super) fn client_limits(setting: &Setting<'_>) -> Result<ClientLimits> {
         connections: block.get("max_connections max_conn", Setting::number)?.flatten(),
         subscriptions: block.get("max_subscriptions max_subs", Setting::number)?.flatten(),
         payload: block.get("max_payload max_pay", Setting::number)?.flatten(),
+        leaves: block.get("max_leafnodes max_leafs", Setting::number)?.flatten(),
     };
-    block.ignore("max_leafnodes max_leafs");
     block.finish();
     Ok(limits)
 }

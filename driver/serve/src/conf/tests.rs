@@ -230,10 +230,17 @@ fn only_a_key_that_guards_nothing_may_have_no_effect() {
             "accounts { A { users: [{user: a, pass: a}] } }\naccounts { A { users: [{user: a}] } }",
             "a second time",
         ),
-        ("leafnodes { port: -1, no_advertise: true }", "does not support"),
+        (
+            "leafnodes { remotes: [{ url: 'nats://a', proxy { url: 'http://b' } }] }",
+            "does not support",
+        ),
+        (
+            "leafnodes { remotes: [{ url: 'nats://a', deny_exports: a }] }\nleafnodes { port: 1 }",
+            "a second time",
+        ),
         ("max_sub_tokens: 4", "does not support"),
         ("ocsp: true", "does not support"),
-        ("leafnodes { port: 7422 }", "does not support"),
+        ("mqtt { port: 1883 }", "does not support"),
         ("accounts { A { limits { max_con: 1 } } }", "does not support"),
         ("jetstream { tpm { keys_file: k } }", "does not support"),
     ] {

@@ -7,6 +7,7 @@ use data_encoding::HEXLOWER_PERMISSIVE;
 use super::values::{Block, Setting};
 use super::{Result, path};
 use crate::config::access::{CertificateFiles, TlsVersion};
+use crate::config::leaves::HubTls;
 use crate::config::{ClientTls, Config};
 
 /// The delay of `handshake_first: auto`.
@@ -27,7 +28,7 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
 /// The block of a cluster. Routes always use TLS 1.3 and verify both certificates. A restriction that
 /// they cannot enforce is refused.
 pub(super) fn tls(setting: &Setting<'_>, block: Block<'_>) -> Result<ClientTls> {
-    let tls = read_keys(setting, block, None)?;
+    let tls = with_certificate(setting, read_keys(setting, block, None)?)?;
     // `cipher_suites` restricts only TLS 1.2.
     let unenforced = [
         ("pinned_certs", !tls.pinned_certs.is_empty()),
@@ -44,9 +45,21 @@ pub(super) fn tls(setting: &Setting<'_>, block: Block<'_>) -> Result<ClientTls> 
 
 /// The block of a listener, which may have its own default for `timeout`.
 pub(super) fn client_tls(setting: &Setting<'_>, timeout: Option<Duration>) -> Result<ClientTls> {
-    read_keys(setting, setting.block()?, timeout)
+    with_certificate(setting, read_keys(setting, setting.block()?, timeout)?)
 }
 
+/// The block of a remote, which needs no certificate.
+pub(super) fn hub_tls(setting: &Setting<'_>) -> Result<HubTls> {
+    let mut block = setting.block()?;
+    let is_insecure = block.get("insecure", Setting::boolean)?.unwrap_or(false);
+    Ok(HubTls { settings: read_keys(setting, block, None)?, is_insecure })
+}
+
+fn with_certificate(setting: &Setting<'_>, tls: ClientTls) -> Result<ClientTls> {
+    if tls.cert_file.as_os_str().is_empty() { Err(setting.error(NO_FILES)) } else { Ok(tls) }
+}
+
+/// Leaves the paths of the certificate and its key empty if the block has none.
 fn read_keys(
     setting: &Setting<'_>,
     mut block: Block<'_>,
@@ -106,8 +119,7 @@ fn read_keys(
     )?;
     block.finish();
     let mut pairs = pairs.into_iter();
-    let CertificateFiles { cert_file, key_file } =
-        pairs.next().ok_or_else(|| setting.error(NO_FILES))?;
+    let Some(CertificateFiles { cert_file, key_file }) = pairs.next() else { return Ok(tls) };
     Ok(ClientTls { cert_file, key_file, more_certs: pairs.collect(), ..tls })
 }
 

@@ -20,7 +20,7 @@ type Result<T> = std::result::Result<T, ServeError>;
 
 const DEFAULT_PERMISSIONS: &str = "default_permissions default_permission permissions";
 const CONNECTION_TYPES: &str = "allowed_connection_types connection_types clients";
-const NO_PROXIES: &str = "admit only the proxy with tls.pinned_certs instead";
+pub(super) const NO_PROXIES: &str = "admit only the proxy with tls.pinned_certs instead";
 const RESPONSE_TIME: Duration = Duration::from_mins(2);
 
 pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
@@ -182,7 +182,9 @@ fn connection_types(setting: &Setting<'_>) -> Result<Option<Vec<ConnectionType>>
         match &*item.text()?.to_uppercase() {
             "STANDARD" => types.push(ConnectionType::Standard),
             "WEBSOCKET" => types.push(ConnectionType::WebSocket),
-            "LEAFNODE" | "LEAFNODE_WS" | "MQTT" | "MQTT_WS" | "IN_PROCESS" => {}
+            "LEAFNODE" => types.push(ConnectionType::Leaf),
+            "LEAFNODE_WS" => types.push(ConnectionType::WebSocketLeaf),
+            "MQTT" | "MQTT_WS" | "IN_PROCESS" => {}
             _ => return Err(item.error("expected a type such as STANDARD or WEBSOCKET")),
         }
     }

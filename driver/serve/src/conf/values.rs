@@ -14,14 +14,13 @@ use crate::error::ServeError;
 
 type Result<T> = std::result::Result<T, ServeError>;
 
-const UNSUPPORTED: &str = "`jetwake serve` does not support this key; for the features of a full \
-    nats-server, run one and connect jetwake as its leaf (`jetwake node --nats-leaf`)";
+const UNSUPPORTED: &str = "`jetwake serve` does not support this key";
 
 /// The keys that keep someone out, by their kinds.
 const GUARDS: [&str; 11] = [
     "user username token nkey",
     "password pass token nkey",
-    "permissions permission default_permissions default_permission",
+    "permissions permission default_permissions default_permission deny_imports deny_exports",
     "allowed_connection_types allowed_origins same_origin",
     "cert_file certs certificates",
     "verify verify_and_map",
@@ -168,7 +167,7 @@ impl<'a> Setting<'a> {
             return Ok(());
         }
         let name = self.name.to_lowercase();
-        let is_guard = ["auth", "account", "system", "tls", "websocket", "ws."]
+        let is_guard = ["auth", "account", "system", "tls", "websocket", "ws.", "leaf"]
             .iter()
             .any(|it| name.contains(it));
         // A block of the top level replaces another if it has the same kinds of guard.

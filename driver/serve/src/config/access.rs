@@ -32,8 +32,9 @@ impl Login {
 /// The limits on the clients of a configured account.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ClientLimits {
-    /// In the whole cluster.
+    /// These two apply to the whole cluster.
     pub(crate) connections: Option<usize>,
+    pub(crate) leaves: Option<usize>,
     /// These two apply to each connection.
     pub(crate) subscriptions: Option<usize>,
     pub(crate) payload: Option<usize>,
@@ -47,7 +48,7 @@ impl ClientLimits {
     }
 }
 
-/// A listener for clients.
+/// A way to connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ConnectionType {
@@ -55,6 +56,10 @@ pub enum ConnectionType {
     Standard,
     /// NATS over WebSocket.
     WebSocket,
+    /// A leaf node over TCP, with or without TLS.
+    Leaf,
+    /// A leaf node over WebSocket.
+    WebSocketLeaf,
 }
 
 impl From<Credentials> for Login {

@@ -256,13 +256,19 @@ impl Config {
         if !self.is_clustered() || self.cluster.no_advertise {
             return String::new();
         }
-        let own = self.own_route().and_then(|own| own.rsplit_once(':'));
-        match (&self.client_advertise, own) {
-            (Some(address), _) if jetwake_net::client::has_port(address) => address.clone(),
-            (Some(host), _) => format!("{host}:{port}"),
-            (None, _) if !ip.is_unspecified() => std::net::SocketAddr::new(ip, port).to_string(),
-            (None, Some((host, _))) => format!("{host}:{port}"),
-            (None, None) => own_address()
+        match &self.client_advertise {
+            Some(address) if jetwake_net::client::has_port(address) => address.clone(),
+            Some(host) => format!("{host}:{port}"),
+            None => self.reachable_address(ip, port),
+        }
+    }
+
+    /// The `HOST:PORT` at which other machines probably reach a listener, or empty.
+    pub(super) fn reachable_address(&self, ip: IpAddr, port: u16) -> String {
+        match self.own_route().and_then(|own| own.rsplit_once(':')) {
+            _ if !ip.is_unspecified() => std::net::SocketAddr::new(ip, port).to_string(),
+            Some((host, _)) => format!("{host}:{port}"),
+            None => own_address()
                 .map(|ip| std::net::SocketAddr::new(ip, port).to_string())
                 .unwrap_or_default(),
         }

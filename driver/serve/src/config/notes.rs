@@ -85,6 +85,7 @@ impl Config {
             doors.push(format!("clients need no credentials on {}: any host that reaches the port can read and delete all data; configure users", self.host));
         }
         doors.extend(self.websocket_warnings());
+        doors.extend(self.leaf_warnings());
         if let Some(http) =
             self.http.as_deref().filter(|it| self.nats_defaults && !is_loopback(*it))
         {

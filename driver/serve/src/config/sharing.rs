@@ -1,8 +1,11 @@
 //! Checks the exports, imports and mappings of all accounts together.
 
-use jetwake::subject::collide;
-use jetwake_router::{Import, Router, Sharing, SharingError, SharingKind, Tenancy};
+use std::collections::BTreeMap;
 
+use jetwake::subject::collide;
+use jetwake_router::{Import, Leafnodes, Router, Sharing, SharingError, SharingKind, Tenancy};
+
+use super::access::ClientLimits;
 use super::{Config, GLOBAL};
 use crate::error::ServeError;
 
@@ -17,23 +20,25 @@ pub(crate) fn place(account: &str, list: &str, position: usize) -> String {
 /// What the configured accounts mean for the router, beyond their names.
 pub(crate) struct AccountRules {
     sharing: Sharing,
-    connection_limits: Vec<(String, usize)>,
+    client_limits: BTreeMap<String, ClientLimits>,
 }
 
 impl AccountRules {
     pub(crate) fn apply(&self, router: &mut Router) {
         self.sharing.apply(router);
-        let limits = self.connection_limits.iter().map(|(name, most)| (&**name, *most));
-        Tenancy(router).limit_connections(limits);
+        let limits = || self.client_limits.iter();
+        Tenancy(router).limit_connections(
+            limits().filter_map(|(name, own)| Some((&**name, own.connections?))),
+        );
+        Leafnodes(router).limit(limits().filter_map(|(name, own)| Some((&**name, own.leaves?))));
     }
 }
 
 impl Config {
     /// Returns `None` in operator mode, where the accounts' JWTs have the rules.
     pub(crate) fn account_rules(&self) -> Result<Option<AccountRules>, ServeError> {
-        let limits = self.client_limits.iter();
-        let limits = limits.filter_map(|(name, limits)| Some((name.clone(), limits.connections?)));
-        let rules = AccountRules { sharing: self.sharing()?, connection_limits: limits.collect() };
+        let rules =
+            AccountRules { sharing: self.sharing()?, client_limits: self.client_limits.clone() };
         Ok(self.operator.is_none().then_some(rules))
     }
 

@@ -7,7 +7,7 @@ use jetwake::Time;
 use jetwake::event::ClientEvent;
 use jetwake::options::AccountOptions;
 use jetwake_auth::{JetStreamLimits, PublicKey, Registry};
-use jetwake_router::{Sharing, Tenancy};
+use jetwake_router::{Leafnodes, Sharing, Tenancy};
 use jetwake_tokio::settings::{Account, JetStream};
 
 use super::Books;
@@ -42,6 +42,7 @@ pub(super) struct Update {
     names: Option<(Vec<String>, Vec<String>)>,
     sharing: Option<Sharing>,
     connection_limits: Vec<(String, usize)>,
+    leaf_limits: Vec<(String, usize)>,
     for_node: Vec<ClientEvent>,
     /// The accounts whose clients are checked again.
     changed: Vec<String>,
@@ -98,6 +99,7 @@ impl Roster {
             update
                 .connection_limits
                 .extend(account.max_connections().map(|most| (key.to_string(), most)));
+            update.leaf_limits.extend(account.max_leaves().map(|most| (key.to_string(), most)));
         }
         self.notices.replace(notices);
         self.streams.follow(shared, backend, &valid, &mut update);
@@ -216,6 +218,7 @@ impl Update {
             Tenancy(router).set_accounts(with, without);
             let limits = self.connection_limits.iter().map(|(name, most)| (&**name, *most));
             Tenancy(router).limit_connections(limits);
+            Leafnodes(router).limit(self.leaf_limits.iter().map(|(name, most)| (&**name, *most)));
         }
         if let Some(sharing) = self.sharing {
             sharing.apply(router);

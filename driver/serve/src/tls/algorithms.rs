@@ -2,9 +2,11 @@
 
 use tokio_rustls::rustls::crypto::ring::{default_provider, kx_group};
 use tokio_rustls::rustls::crypto::{CryptoProvider, SupportedKxGroup};
+use tokio_rustls::rustls::{SupportedProtocolVersion, version};
 
 use crate::LOG;
 use crate::config::ClientTls;
+use crate::config::access::TlsVersion;
 
 /// As in Go, these suites of TLS 1.3 are always on.
 const ALWAYS: [&str; 3] =
@@ -12,7 +14,15 @@ const ALWAYS: [&str; 3] =
 /// Parts of the names of the suites that Go has and rustls does not.
 const OBSOLETE: [&str; 3] = ["TLS_RSA_WITH_", "_CBC_SHA", "_RC4_128_SHA"];
 
-pub(super) fn provider(tls: &ClientTls) -> Result<CryptoProvider, String> {
+pub(crate) fn versions(tls: &ClientTls) -> &'static [&'static SupportedProtocolVersion] {
+    static ALL: [&SupportedProtocolVersion; 2] = [&version::TLS13, &version::TLS12];
+    match tls.min_version {
+        TlsVersion::V1_2 => &ALL,
+        TlsVersion::V1_3 => &ALL[..1],
+    }
+}
+
+pub(crate) fn provider(tls: &ClientTls) -> Result<CryptoProvider, String> {
     let (mut provider, mut missing) = (default_provider(), Vec::new());
     let all = provider.cipher_suites.clone();
     provider.cipher_suites.retain(|it| tls.cipher_suites.is_empty() || it.tls13().is_some());

@@ -1,4 +1,4 @@
-//! Takes the data out of a client's frames, in place.
+//! Takes the data out of the other side's frames, in place.
 //!
 //! Invariant: the result does not depend on how the input is split, and at most one header and the
 //! payloads of two control frames are held.
@@ -24,6 +24,8 @@ struct Current {
 
 #[derive(Default)]
 pub(crate) struct Decoder {
+    /// Whether the frames are a server's, which have no mask.
+    pub(crate) is_from_server: bool,
     /// The start of a header, or of a control frame's payload.
     held: Vec<u8>,
     current: Option<Current>,
@@ -77,7 +79,11 @@ impl Decoder {
         let used = cursor.position() as usize - before;
         self.held.clear();
         let FrameHeader { is_final, rsv1, rsv2, rsv3, opcode, mask } = header;
-        let mask = mask.ok_or(ProtocolError::UnmaskedFrameFromClient)?;
+        let mask = match (mask, self.is_from_server) {
+            (None, false) => return Err(ProtocolError::UnmaskedFrameFromClient.into()),
+            (Some(_), true) => return Err(ProtocolError::MaskedFrameFromServer.into()),
+            (mask, _) => mask.unwrap_or_default(),
+        };
         self.is_fragmented = match (opcode, self.is_fragmented) {
             _ if rsv1 || rsv2 || rsv3 => Err(ProtocolError::NonZeroReservedBits),
             _ if left > MAX_LENGTH => {
@@ -104,7 +110,8 @@ fn check_close(payload: &[u8]) -> Result<(), String> {
     if is_valid { Ok(()) } else { Err("malformed close frame".into()) }
 }
 
-fn unmask(payload: &mut [u8], mask: &mut [u8; 4]) {
+/// Removes a mask, or applies it.
+pub(crate) fn unmask(payload: &mut [u8], mask: &mut [u8; 4]) {
     let (words, rest) = payload.as_chunks_mut();
     for word in words {
         *word = (u32::from_ne_bytes(*word) ^ u32::from_ne_bytes(*mask)).to_ne_bytes();

@@ -3,6 +3,8 @@
 use jetwake_router::Connect;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tungstenite::error::{Error, ProtocolError};
+use tungstenite::handshake::client::{Response, generate_key};
+use tungstenite::handshake::derive_accept_key;
 use tungstenite::handshake::machine::TryParse;
 use tungstenite::handshake::server::{Request, create_response, write_response};
 use tungstenite::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
@@ -14,6 +16,9 @@ use crate::config::websocket::WebSocket;
 const MAX_REQUEST: usize = 32 * 1024;
 /// The headers that belong to the handshake, beside `Sec-WebSocket-*`.
 const RESERVED: [&str; 5] = ["host", "content-length", "connection", "upgrade", "nats-no-masking"];
+
+/// The end of the path at which a leaf node connects.
+const LEAF_PATH: &str = "/leafnode";
 
 /// An origin as `scheme://host:port` in lower case, if it is that of a web page.
 fn origin(text: &str) -> Option<String> {
@@ -46,6 +51,12 @@ impl Cookies {
             *field = field.take().filter(|it| !it.is_empty()).or_else(|| cookie.clone());
         }
     }
+}
+
+/// What an accepted request has presented.
+pub(crate) struct Upgraded {
+    pub(crate) cookies: Cookies,
+    pub(crate) is_leaf: bool,
 }
 
 struct Refusal {
@@ -99,13 +110,17 @@ impl Upgrade {
         })
     }
 
-    /// Reads the request and responds. An error is the cause of the refusal.
+    /// Reads the request and responds. An error is the cause of the refusal. `leaf_refusal` is the reason why
+    /// no leaf node may connect, if any.
     pub(crate) async fn accept(
         &self,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    ) -> Result<Cookies, String> {
+        leaf_refusal: Option<&str>,
+    ) -> Result<Upgraded, String> {
         let mut response = Vec::new();
-        let result = read_request(stream).await.and_then(|it| self.respond(&it, &mut response));
+        let result = read_request(stream)
+            .await
+            .and_then(|request| self.respond(&request, leaf_refusal, &mut response));
         if let Err(Refusal { status, .. }) = &result {
             let head = "Sec-WebSocket-Version: 13\r\nContent-Type: text/plain\r\nConnection: close";
             let body = format!("{status}\n");
@@ -116,11 +131,16 @@ impl Upgrade {
             .into();
         }
         let sent = stream.write_all(&response).await.and(stream.flush().await);
-        let cookies = result.map_err(|refusal| refusal.why)?;
-        sent.map(|()| cookies).map_err(|why| why.to_string())
+        let upgraded = result.map_err(|refusal| refusal.why)?;
+        sent.map(|()| upgraded).map_err(|why| why.to_string())
     }
 
-    fn respond(&self, request: &Request, output: &mut Vec<u8>) -> Result<Cookies, Refusal> {
+    fn respond(
+        &self,
+        request: &Request,
+        leaf_refusal: Option<&str>,
+        output: &mut Vec<u8>,
+    ) -> Result<Upgraded, Refusal> {
         let values = |name| {
             request
                 .headers()
@@ -128,11 +148,10 @@ impl Upgrade {
                 .into_iter()
                 .map(|it| String::from_utf8_lossy(it.as_bytes()))
         };
-        if ["/mqtt", "/leafnode"].iter().any(|it| request.uri().path().ends_with(it)) {
-            return Err(Refusal::new(
-                StatusCode::NOT_FOUND,
-                "MQTT and leaf nodes are not supported",
-            ));
+        let (path, is_leaf) = (request.uri().path(), request.uri().path().ends_with(LEAF_PATH));
+        let for_mqtt = path.ends_with("/mqtt").then_some("MQTT is not supported");
+        if let Some(why) = for_mqtt.or(leaf_refusal.filter(|_| is_leaf)) {
+            return Err(Refusal::new(StatusCode::NOT_FOUND, why));
         }
         let mut response = create_response(&with_single_tokens(request))?;
         let host = values("host")
@@ -157,12 +176,13 @@ impl Upgrade {
             Some((*value).to_owned())
         };
         let WebSocket { user_cookie, pass_cookie, token_cookie, jwt_cookie, .. } = &self.settings;
-        Ok(Cookies {
+        let cookies = Cookies {
             user: cookie(user_cookie),
             pass: cookie(pass_cookie),
             token: cookie(token_cookie),
             jwt: cookie(jwt_cookie),
-        })
+        };
+        Ok(Upgraded { cookies, is_leaf })
     }
 
     /// The key that excludes a page with this origin, if any.
@@ -209,4 +229,34 @@ async fn read_request(stream: &mut (impl AsyncRead + Unpin)) -> Result<Request, 
     }
     let why = format!("the request exceeds {MAX_REQUEST} bytes");
     Err(Refusal::new(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, why))
+}
+
+/// Opens a leaf connection to the hub at `HOST:PORT`, below a path that may be empty. It reads nothing beyond
+/// the response.
+pub(crate) async fn request(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    host: &str,
+    path: &str,
+) -> Result<(), String> {
+    let (key, fault) = (generate_key(), |why: &dyn std::fmt::Display| format!("WebSocket: {why}"));
+    let request = format!(
+        "GET {path}{LEAF_PATH} HTTP/1.1\r\nHost: {host}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+         Sec-WebSocket-Key: {key}\r\nSec-WebSocket-Version: 13\r\n\r\n"
+    );
+    let sent = stream.write_all(request.as_bytes()).await.and(stream.flush().await);
+    sent.map_err(|why| fault(&why))?;
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") && head.len() < MAX_REQUEST {
+        head.push(stream.read_u8().await.map_err(|why| fault(&why))?);
+    }
+    let parsed = Response::try_parse(&head).map_err(|why| fault(&why))?;
+    let (_, response) = parsed.ok_or_else(|| fault(&"the response is too long"))?;
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        return Err(fault(&format_args!("the hub has responded with {}", response.status())));
+    }
+    let accepted = response.headers().get("sec-websocket-accept");
+    match accepted.is_some_and(|found| *found == *derive_accept_key(key.as_bytes())) {
+        true => Ok(()),
+        false => Err(fault(&"the response does not match the request")),
+    }
 }

@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::urls::UserInfo;
 use super::{NatsAccess, NatsError};
 use crate::LOG;
-use crate::nkey::sign;
+use crate::nkey::{sign, split_credentials};
 use crate::transport::pem;
 
 /// The one kind of credentials that a connection uses.
@@ -84,11 +84,7 @@ impl Login {
             Self::Anonymous => {}
             Self::Credentials(file) => {
                 let text = read(file)?;
-                let lines: Vec<_> = text.lines().collect();
-                let is_rule = |line: &str| line.starts_with("---");
-                let sections = lines.windows(3).filter(|it| is_rule(it[0]) && is_rule(it[2]));
-                let mut values = sections.map(|it| it[1]).filter(|it| !it.contains([' ', '*']));
-                let (Some(jwt), Some(seed)) = (values.next(), values.next()) else {
+                let Some((jwt, seed)) = split_credentials(&text) else {
                     return Err(invalid(file, "expected a user JWT and an nkey seed"));
                 };
                 (proof.jwt, proof.signature) = (Some(jwt.into()), Some(signed(file, seed)?.1));

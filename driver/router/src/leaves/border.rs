@@ -1,0 +1,80 @@
+//! Decides which subjects may cross a leaf connection, beside the permissions of its user.
+//!
+//! JetStream's own subjects stay on their side, so that each request reaches one JetStream. The other side
+//! names a domain to reach them. Upstream: `addLeafNodeConnection`.
+
+use std::sync::Arc;
+
+use jetwake::subject::{collide, is_subset};
+
+use crate::policy::Policy;
+use crate::{Permissions, Rules, User};
+
+/// The prefixes that stay on their side in any account, and in the system account.
+const OF_JETSTREAM: [&[u8]; 3] = [b"$JS.API.", b"$KV.", b"$OBJ."];
+const OF_META_GROUP: [&[u8]; 2] = [b"$JSC.", b"$NRG."];
+/// The prefix that a nats-server with gateways gives to reply subjects, and its length with two hashes.
+pub(super) const GATEWAY: &[u8] = b"_GR_.";
+const GATEWAY_LENGTH: usize = 19;
+
+/// A subject without the prefix of a gateway.
+pub(super) fn without_gateway(subject: &[u8]) -> &[u8] {
+    subject.get(GATEWAY_LENGTH..).filter(|_| subject.starts_with(GATEWAY)).unwrap_or(subject)
+}
+
+/// Whether rules may allow some subject of a filter. It ignores the queue groups that allow.
+pub(super) fn allow_any_of(Rules { allow, deny }: &Rules, filter: &[u8]) -> bool {
+    let overlaps = |rule: &String| {
+        rule.split_ascii_whitespace().next().is_some_and(|own| collide(filter, own.as_bytes()))
+    };
+    let covers = |rule: &String| !rule.contains(' ') && is_subset(filter, rule.as_bytes());
+    allow.as_ref().is_none_or(|allow| allow.iter().any(overlaps)) && !deny.iter().any(covers)
+}
+
+#[derive(Debug)]
+pub(super) struct Border {
+    /// The other side as a user: it publishes what comes in, and subscribes to what goes out.
+    policy: Policy,
+    shares_api: bool,
+    is_system: bool,
+}
+
+impl Default for Border {
+    fn default() -> Self {
+        Self::new(Rules::default(), Rules::default(), false, false)
+    }
+}
+
+impl Border {
+    pub(super) fn new(inbound: Rules, outbound: Rules, shares_api: bool, is_system: bool) -> Self {
+        let permissions = Permissions { publish: inbound, subscribe: outbound, responses: None };
+        let policy = Policy::new(Arc::new(User { permissions, ..User::default() }));
+        Self { policy, shares_api, is_system }
+    }
+
+    fn stays(&self, subject: &[u8]) -> bool {
+        let is_below =
+            |prefixes: &[&[u8]]| prefixes.iter().any(|prefix| subject.starts_with(prefix));
+        subject.starts_with(b"$")
+            && (!self.shares_api && is_below(&OF_JETSTREAM)
+                || self.is_system && is_below(&OF_META_GROUP))
+    }
+
+    /// Whether a message may come in.
+    pub(super) fn admits(&self, subject: &[u8]) -> bool {
+        !self.stays(subject) && self.policy.allows_publish(subject)
+    }
+
+    /// Whether a message may go out, to this queue group.
+    pub(super) fn releases(&self, subject: &[u8], queue: &[u8]) -> bool {
+        !self.stays(subject) && self.policy.allows_delivery(subject, queue)
+    }
+
+    pub(super) fn admits_any_of(&self, filter: &[u8]) -> bool {
+        !self.stays(filter) && allow_any_of(&self.policy.user.permissions.publish, filter)
+    }
+
+    pub(super) fn releases_any_of(&self, filter: &[u8]) -> bool {
+        !self.stays(filter) && allow_any_of(&self.policy.user.permissions.subscribe, filter)
+    }
+}
