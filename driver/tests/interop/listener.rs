@@ -17,14 +17,15 @@ use tokio::time::Instant;
 use crate::bed;
 use crate::support::{PATIENCE, Ports, Processes, deref_to_processes, jetwake, utf8};
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum System {
     Nats,
     Jetwake,
 }
 
 pub(crate) struct Servers {
-    system: System,
+    /// That of each server.
+    systems: [System; 3],
     processes: Processes,
     pub(crate) ports: Ports,
 }
@@ -33,7 +34,11 @@ deref_to_processes!(Servers, processes);
 
 impl Servers {
     pub(crate) fn new(system: System) -> Self {
-        Self { system, processes: Processes::new(|at| format!("n{at}")), ports: Ports::claim() }
+        Self::mixed([system; 3])
+    }
+
+    fn mixed(systems: [System; 3]) -> Self {
+        Self { systems, processes: Processes::new(|at| format!("n{at}")), ports: Ports::claim() }
     }
 
     pub(crate) fn configure(&self, at: usize, text: &str) {
@@ -43,7 +48,7 @@ impl Servers {
 
     /// Returns whether the server accepts its configuration.
     pub(crate) fn start(&mut self, at: usize, flags: &[&str], variables: &[(&str, &str)]) -> bool {
-        let mut command = match self.system {
+        let mut command = match self.systems[at] {
             System::Nats => Command::new(bed::upstream()),
             System::Jetwake => {
                 jetwake(&["serve", "--dir", utf8(&self.dir(at)), "--until-stdin-closes"])

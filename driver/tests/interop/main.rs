@@ -46,6 +46,7 @@ mod hostile;
 mod import;
 mod lead;
 mod leaf;
+mod leafnodes;
 mod listener;
 mod member;
 mod migration;

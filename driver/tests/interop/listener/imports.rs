@@ -195,7 +195,7 @@ impl Cluster {
         let addresses = [3, 4].map(|port| servers.ports.address(port));
         for (at, listen) in addresses.iter().enumerate() {
             // With one route, a mark follows the traffic of all accounts.
-            let routes = match servers.system {
+            let routes = match servers.systems[at] {
                 System::Nats => {
                     format!("{:?}, pool_size: -1", &[format!("nats://{}", addresses[0])][..at])
                 }

@@ -1,5 +1,5 @@
 //! Draws subscriptions, queue groups, drains and publishes of restricted users on three servers,
-//! with pauses, orderly stops and waves of reconnects.
+//! with pauses, orderly stops and waves of reconnects. Routes join the servers, or leaf connections do.
 //!
 //! Errors and plain subscriptions must agree. A queue message may reach any one member that the
 //! rules allow.
@@ -126,8 +126,37 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn start(system: System) -> Self {
+    fn routed(system: System) -> Self {
         let servers = Servers::new(system);
+        let addresses = [3, 4, 5].map(|port| servers.ports.address(port));
+        let routes = match system {
+            System::Nats => vec![format!("nats://{}", addresses[0])],
+            System::Jetwake => (0..3).map(|at| format!("n{at}={}", addresses[at])).collect(),
+        };
+        // With one route to each other server, none that is still being set up carries an account.
+        let pool = if system == System::Nats { ", pool_size: -1" } else { "" };
+        Self::start(servers, |at| {
+            let routes = if system == System::Nats && at == 0 { &[][..] } else { &routes };
+            format!("cluster {{ name: c, listen: {}, routes: {routes:?}{pool} }}", addresses[at])
+        })
+    }
+
+    /// The first server is the hub of the other two.
+    fn of_leaves(systems: [System; 3]) -> Self {
+        let servers = Servers::mixed(systems);
+        let hub = servers.ports.address(3);
+        let remote = |account| {
+            format!("{{ url: 'nats://{account}%2Fnone%2Fnone:p@{hub}', account: A{account} }}")
+        };
+        let remotes = Vec::from_iter((0..ACCOUNTS).map(remote)).join(", ");
+        Self::start(servers, |at| match at {
+            0 => format!("leafnodes {{ listen: {hub} }}"),
+            _ => format!("leafnodes {{ reconnect: 50ms, remotes: [{remotes}] }}"),
+        })
+    }
+
+    /// `links` gives each server the block that joins it with the others.
+    fn start(servers: Servers, links: impl Fn(usize) -> String) -> Self {
         let account = |account| {
             let user = |hidden, forbidden| {
                 let name = Who { server: 0, account, hidden, forbidden }.user();
@@ -139,22 +168,8 @@ impl Cluster {
             format!("A{account} {{ users: [\n{}] }}\n", users.collect::<String>())
         };
         let accounts: String = (0..ACCOUNTS).map(account).collect();
-        let addresses = [3, 4, 5].map(|port| servers.ports.address(port));
-        let routes = match system {
-            System::Nats => addresses.clone().map(|it| format!("nats://{it}")),
-            System::Jetwake => [0, 1, 2].map(|at| format!("n{at}={}", addresses[at])),
-        };
-        for (at, listen) in addresses.iter().enumerate() {
-            // With one route to each other server, none that is still being set up carries an account.
-            let pool = if system == System::Nats { ", pool_size: -1" } else { "" };
-            let cluster = format!(
-                "name: c, listen: {listen}, routes: {:?}{pool}",
-                match system {
-                    System::Nats => &routes[..at.min(1)],
-                    System::Jetwake => &routes[..],
-                }
-            );
-            servers.configure(at, &format!("accounts {{\n{accounts}}}\ncluster {{ {cluster} }}\n"));
+        for at in 0..3 {
+            servers.configure(at, &format!("accounts {{\n{accounts}}}\n{}\n", links(at)));
         }
         let (markers, marks, clients, open, queues, outcome) = Default::default();
         let mut cluster = Self { servers, markers, marks, clients, open, queues, outcome };
@@ -164,9 +179,14 @@ impl Cluster {
 
     /// Starts servers, and waits for all routes.
     fn start_servers(&mut self, stopped: impl IntoIterator<Item = usize>) {
-        let flags =
-            if self.servers.system == System::Nats { &[][..] } else { &["--insecure-plaintext"] };
-        stopped.into_iter().for_each(|at| assert!(self.servers.start(at, flags, &[])));
+        for at in stopped {
+            let is_nats = self.servers.systems[at] == System::Nats;
+            assert!(self.servers.start(
+                at,
+                if is_nats { &[] } else { &["--insecure-plaintext"] },
+                &[]
+            ));
+        }
         self.markers =
             (0..3 * ACCOUNTS).map(|at| Who::free(at % 3, at / 3).connect(&self.servers)).collect();
         wait_for("all routes", || {
@@ -329,12 +349,8 @@ fn remove_copies(payloads: &mut Vec<String>) {
     payloads.dedup();
 }
 
-#[test]
-fn three_servers_deliver_what_nats_servers_do_and_lose_no_queue_message() {
-    if crate::bed::server_program().is_none() {
-        return;
-    }
-    let mut clusters = [System::Nats, System::Jetwake].map(Cluster::start);
+/// Plays each script on the nats-servers that come first, and on the servers that follow.
+fn compare(mut clusters: [Cluster; 2], draw: fn(&mut Random) -> Vec<Step>) {
     let (mut plain, mut queued, mut lost) = (0, 0, 0);
     run(draw, |script| {
         let [mut theirs, ours] = clusters.each_mut().map(|cluster| cluster.play(script));
@@ -359,4 +375,33 @@ fn three_servers_deliver_what_nats_servers_do_and_lose_no_queue_message() {
     });
     println!("{plain} plain and {queued} queue deliveries, of which nats-server lost {lost}");
     assert!(plain + queued > 0);
+}
+
+#[test]
+fn three_servers_deliver_what_nats_servers_do_and_lose_no_queue_message() {
+    if crate::bed::server_program().is_some() {
+        compare([System::Nats, System::Jetwake].map(Cluster::routed), draw);
+    }
+}
+
+/// A script for leaf connections, which return no message that a member of a queue group does not take.
+fn draw_for_leaves(random: &mut Random) -> Vec<Step> {
+    let adapt = |step| match step {
+        Step::Subscribe(sid, own) if !own.queue.is_empty() => {
+            Step::Subscribe(sid, Subscription { who: Who { hidden: "none", ..own.who }, ..own })
+        }
+        Step::Drain(who, subject, _) | Step::Restart(who, subject) => Step::Publish(who, subject),
+        other => other,
+    };
+    draw(random).into_iter().map(adapt).collect()
+}
+
+#[test]
+fn a_hub_and_two_leaves_deliver_what_nats_servers_do() {
+    use System::{Jetwake, Nats};
+    if crate::bed::server_program().is_some() {
+        for systems in [[Jetwake, Nats, Jetwake], [Nats, Jetwake, Jetwake]] {
+            compare([[Nats; 3], systems].map(Cluster::of_leaves), draw_for_leaves);
+        }
+    }
 }
