@@ -13,7 +13,7 @@ use super::acks::{Acks, drop_letter};
 use super::dispatcher::Dispatcher;
 use super::outgoing::send_status;
 use super::pulls::NO_MESSAGES;
-use super::reader::first_at_start_time;
+use super::reader::{Reader, first_at_start_time};
 use super::turn::{Advisory, Task, Turn};
 use crate::canary::inject_bug;
 use crate::command::ClientCommand;
@@ -285,6 +285,9 @@ impl Dispatcher {
         #[derive(Default, Deserialize)]
         struct Request {
             seq: Option<Sequence>,
+            /// jetwake only: `seq` applies whatever the deliver policy, for a consumer that has moved here.
+            #[serde(default)]
+            force: bool,
         }
         let ClientMessage { reply, header, payload: body, .. } = message;
         let request: Request = match body.is_empty() {
@@ -298,7 +301,11 @@ impl Dispatcher {
         }
         let (sequence, config) = (request.seq.unwrap_or_default(), turn.consumer.config());
         let by_time = config.deliver_policy == DeliverPolicy::ByStartTime;
-        let step = if by_time && (1..=i64::MAX as u64).contains(&sequence.get()) {
+        let names_sequence = (1..=i64::MAX as u64).contains(&sequence.get());
+        let is_forced = request.force && names_sequence;
+        let step = if is_forced {
+            Some(ConsumerOp::ResetSequence { stream: sequence, reply: Bytes::new() })
+        } else if by_time && names_sequence {
             let refused = |why| Err(ApiError::CONSUMER_INVALID_RESET.with(&[("err", &why)]));
             match first_at_start_time(config, index) {
                 Ok(first) if sequence < first => return refused("below start time"),
@@ -320,6 +327,10 @@ impl Dispatcher {
             }
             turn.propose(step);
             self.restart(turn, index, *stream);
+            if is_forced {
+                // `last_per_subject` would pass over messages that the consumer still has to deliver.
+                self.reader = Some(Reader::resume(turn.consumer.config(), *stream));
+            }
             let response = Task::Reset(reply.clone(), *stream, header_number(header, ECHO));
             self.responses.push_back((turn.consumer.steps_proposed(), response));
         }

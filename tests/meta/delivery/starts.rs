@@ -82,6 +82,20 @@ fn the_selection_follows_changes_of_the_stream_and_the_consumer() {
             api CONSUMER.RESET.S.C {"seq":1} => {"error":{"err_code":10204}}"#,
         ),
         (
+            "a forced reset goes before the start of the policy new",
+            r#"publish a a a
+            consumer {"deliver_policy":"new"}
+            api CONSUMER.RESET.S.C {"seq":2,"force":true} => {"reset_seq":2,"num_pending":2}
+            pull a 2 => a:2 #1 +1, a:3 #2 +0"#,
+        ),
+        (
+            "a forced reset passes over no message of a subject",
+            r#"publish a a a
+            consumer {"deliver_policy":"last_per_subject","filter_subject":"s.*"}
+            api CONSUMER.RESET.S.C {"seq":2,"force":true} => {"reset_seq":2,"num_pending":2}
+            pull a 2 => a:2 #1 +1, a:3 #2 +0"#,
+        ),
+        (
             "headers only, at the original pace",
             r#"publish a
             wait 2000
