@@ -6,6 +6,8 @@ pub mod adopt;
 pub mod cli;
 pub mod decode;
 pub mod demo;
+#[cfg(feature = "nats")]
+mod moving;
 pub mod replay;
 #[cfg(feature = "nats")]
 pub mod shadow;

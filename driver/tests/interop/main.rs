@@ -51,6 +51,7 @@ mod listener;
 mod member;
 mod migration;
 mod mixed;
+mod moving;
 mod nodes;
 mod observe;
 mod operations;

@@ -20,6 +20,8 @@ mod info;
 mod keys;
 mod log;
 #[cfg(feature = "nats")]
+mod moving;
+#[cfg(feature = "nats")]
 mod nats_access;
 mod node;
 mod peer;
@@ -82,6 +84,8 @@ Start a three-node cluster for jetwake's own client on one machine:
 enum Command {
     Serve(Box<serve::ServeArguments>),
     Import(import::ImportArguments),
+    #[cfg(feature = "nats")]
+    Move(Box<moving::MoveArguments>),
     Demo(demo::DemoArguments),
     Node(Box<node::NodeArguments>),
     Pub(publish::PublishArguments),
@@ -175,6 +179,8 @@ fn run(command: Command, serving: Option<jetwake_serve::Config>) -> Result<(), F
             serve::run(&arguments, &config)
         }
         Command::Import(arguments) => import::run(arguments),
+        #[cfg(feature = "nats")]
+        Command::Move(arguments) => moving::run(*arguments),
         Command::Demo(arguments) => demo::run(arguments),
         Command::Node(arguments) => node::run(*arguments),
         Command::Pub(arguments) => publish::run(arguments),

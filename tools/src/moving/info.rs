@@ -1,0 +1,132 @@
+//! The parts of the API's responses that a move reads.
+//!
+//! Configurations stay JSON, so that options which this version does not know move too.
+
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+/// A stream's or consumer's configuration.
+pub(super) type Config = Map<String, Value>;
+
+/// A field of a configuration, or `null`.
+pub(super) fn field<'a>(config: &'a Config, key: &str) -> &'a Value {
+    config.get(key).unwrap_or(&Value::Null)
+}
+
+/// A text field of a configuration, or the empty string.
+pub(super) fn text<'a>(config: &'a Config, key: &str) -> &'a str {
+    field(config, key).as_str().unwrap_or_default()
+}
+
+/// A stream's subjects.
+pub(super) fn subjects(config: &Config) -> impl Iterator<Item = &str> {
+    field(config, "subjects").as_array().into_iter().flatten().filter_map(Value::as_str)
+}
+
+/// The mirror's origin and the sources of a stream.
+pub(super) fn origins(config: &Config) -> impl Iterator<Item = &Config> {
+    let sources = field(config, "sources").as_array().into_iter().flatten();
+    sources.chain([field(config, "mirror")]).filter_map(Value::as_object)
+}
+
+#[derive(Deserialize)]
+pub(super) struct StreamInfo {
+    pub(super) config: Config,
+    pub(super) created: String,
+    pub(super) state: StreamState,
+    pub(super) mirror: Option<LinkInfo>,
+    #[serde(default)]
+    pub(super) sources: Vec<LinkInfo>,
+}
+
+impl StreamInfo {
+    pub(super) fn name(&self) -> &str {
+        text(&self.config, "name")
+    }
+
+    pub(super) fn metadata(&self, key: &str) -> Option<&str> {
+        field(&self.config, "metadata")[key].as_str()
+    }
+
+    pub(super) fn is_sealed(&self) -> bool {
+        field(&self.config, "sealed") == true
+    }
+
+    /// Whether it is a key-value bucket or an object store.
+    pub(super) fn is_bucket(&self) -> bool {
+        self.name().starts_with("KV_") || self.name().starts_with("OBJ_")
+    }
+
+    /// Whether it mirrors or sources a stream of its own domain.
+    pub(super) fn reads(&self, stream: &str) -> bool {
+        origins(&self.config)
+            .any(|origin| text(origin, "name") == stream && field(origin, "external").is_null())
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct StreamState {
+    pub(super) messages: u64,
+    pub(super) bytes: u64,
+    pub(super) first_seq: u64,
+    pub(super) last_seq: u64,
+    /// Only filled on request.
+    #[serde(default)]
+    pub(super) deleted: Vec<u64>,
+}
+
+/// The state of a mirror or source.
+#[derive(Deserialize)]
+pub(super) struct LinkInfo {
+    pub(super) name: String,
+    pub(super) lag: u64,
+    /// The origin's last sequence that a source has passed.
+    #[serde(default)]
+    pub(super) seq: u64,
+    pub(super) error: Option<Refusal>,
+}
+
+#[derive(Deserialize)]
+pub(super) struct ConsumerInfo {
+    pub(super) name: String,
+    pub(super) config: Config,
+    pub(super) delivered: Position,
+    pub(super) ack_floor: Position,
+    pub(super) num_ack_pending: u64,
+    pub(super) num_pending: u64,
+    #[serde(default)]
+    pub(super) paused: bool,
+}
+
+#[derive(Deserialize)]
+pub(super) struct Position {
+    pub(super) consumer_seq: u64,
+    pub(super) stream_seq: u64,
+}
+
+/// An error response.
+#[derive(Debug, Deserialize, thiserror::Error)]
+#[error("{description} (error {err_code})")]
+pub(super) struct Refusal {
+    #[serde(default)]
+    pub(super) err_code: u32,
+    #[serde(default)]
+    pub(super) description: String,
+}
+
+impl Refusal {
+    pub(super) const NOT_AVAILABLE: u32 = 10008;
+    pub(super) const NO_CONSUMER: u32 = 10014;
+    pub(super) const NO_MESSAGE: u32 = 10037;
+    pub(super) const NO_SEQUENCE: u32 = 10043;
+    pub(super) const NOT_DELETED: u32 = 10057;
+    pub(super) const NO_STREAM: u32 = 10059;
+    pub(super) const WRONG_LAST_SEQUENCE: u32 = 10071;
+    pub(super) const TOO_MANY_REQUESTS: u32 = 10167;
+    pub(super) const INVALID_RESET: u32 = 10204;
+
+    /// The code of the response that caused an error, if there was one.
+    pub(super) fn code_of(error: &anyhow::Error) -> Option<u32> {
+        error.downcast_ref::<Self>().map(|refusal| refusal.err_code)
+    }
+}

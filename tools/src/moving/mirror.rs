@@ -1,0 +1,88 @@
+//! The mirror on the target, and waiting for it.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::config::{self, CREATED};
+use super::info::StreamInfo;
+use super::progress::Progress;
+use super::{Route, reconcile};
+
+/// The time without progress after which the mirror is compared with the origin, at first and at most.
+const STALLED: Duration = Duration::from_millis(100);
+const MAX_STALLED: Duration = Duration::from_secs(2);
+/// The time without progress after which the mirror has failed. It covers nats-server's retries.
+const FAILED: Duration = Duration::from_secs(45);
+/// A mirror has caught up when it makes up its lag in this time, or has done so this often.
+const CAUGHT_UP: Duration = Duration::from_millis(250);
+const MAX_ROUNDS: usize = 10;
+
+/// Creates the mirror, or gives an existing one the origin's current options.
+pub(super) async fn start(route: Route<'_>, origin: &StreamInfo) -> Result<()> {
+    let config = config::mirror(route, origin)?;
+    if let Some(copy) = route.target.stream_if_any(route.stream).await? {
+        ensure!(copy.metadata(CREATED).is_some(), "{} serves it already", route.target.domain);
+        if is_mirror_of(&copy, origin) {
+            return route.target.update(&config).await;
+        }
+        route.target.delete_stream(route.stream).await?;
+    }
+    route.target.order(&format!("STREAM.CREATE.{}", route.stream), &json!(config)).await
+}
+
+/// Whether a copy mirrors this very stream, and not an earlier one of its name.
+pub(super) fn is_mirror_of(copy: &StreamInfo, origin: &StreamInfo) -> bool {
+    config::is_mirror(&copy.config) && copy.metadata(CREATED) == Some(&origin.created)
+}
+
+/// Waits until the lag is small and the mirror has the origin's messages. Returns the sequence reached.
+pub(super) async fn catch_up(route: Route<'_>) -> Result<u64> {
+    follow(route).await?;
+    reconcile::check_missing(route, &reconcile::trim(route).await?.missing).await?;
+    follow(route).await
+}
+
+async fn follow(route: Route<'_>) -> Result<u64> {
+    let mut last = 0;
+    for _ in 0..MAX_ROUNDS {
+        let start = Instant::now();
+        last = route.origin.stream(route.stream).await?.state.last_seq;
+        reach(route, last).await?;
+        if start.elapsed() < CAUGHT_UP {
+            break;
+        }
+    }
+    Ok(last)
+}
+
+/// Waits until the mirror has reached a sequence, or the origin has no more messages for it.
+pub(super) async fn reach(route: Route<'_>, sequence: u64) -> Result<()> {
+    let mut progress = Progress::new(route.stream, "mirroring sequence");
+    let start = Instant::now();
+    let (mut reached, mut advanced, mut stalled) = (0, start, STALLED);
+    loop {
+        let copy = route.target.stream(route.stream).await?;
+        if copy.state.last_seq >= sequence {
+            return Ok(());
+        }
+        progress.show(copy.state.last_seq, sequence);
+        if copy.state.last_seq > reached {
+            (reached, advanced, stalled) = (copy.state.last_seq, Instant::now(), STALLED);
+        } else if advanced.elapsed() > FAILED {
+            let error = copy.mirror.and_then(|mirror| mirror.error);
+            let why = error.map(|error| format!(": {error}")).unwrap_or_default();
+            bail!("the mirror is stuck at sequence {reached} of {sequence}{why}");
+        } else if advanced.elapsed() > stalled {
+            // The origin's last messages may be deleted, or deleted ones may fill the mirror.
+            if reconcile::trim(route).await?.ahead == 0 {
+                return Ok(());
+            }
+            stalled = advanced.elapsed() + advanced.elapsed().min(MAX_STALLED);
+        }
+        // The end of a pause must be noticed at once, and a long copy needs few requests.
+        sleep((start.elapsed() / 10).min(STALLED)).await;
+    }
+}

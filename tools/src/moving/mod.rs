@@ -1,0 +1,169 @@
+//! `jetwake move`: moves running streams between two JetStream domains that a leaf connection joins.
+//!
+//! `mirror.rs` keeps a copy of a stream up to date, `pause.rs` hands the subjects over to it,
+//! `consumers.rs` lets the consumers follow, and `switch.rs` orders these steps. `snapshot.rs` copies
+//! what cannot be mirrored. The only state is in the streams: `stage.rs` reads it, so every command
+//! can be killed and repeated. The way back is the same move with the sides exchanged.
+
+mod config;
+mod consumers;
+mod holdings;
+mod info;
+mod mappings;
+mod mirror;
+mod obstacles;
+mod pause;
+mod progress;
+mod reconcile;
+mod side;
+mod snapshot;
+mod sources;
+mod stage;
+mod status;
+mod switch;
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use async_nats::{Event, ServerError};
+
+use crate::transport::nats::NatsAccess;
+use progress::{say, warn};
+use side::Side;
+use stage::Stage;
+
+/// How streams are switched.
+#[derive(Clone, Copy)]
+pub(crate) struct SwitchOptions {
+    /// The time after which a mirrored stream's pause is given up.
+    pub(crate) max_pause: Duration,
+    /// The time that paused consumers get for their pending acks.
+    pub(crate) drain: Duration,
+    /// Whether to copy the stream in the pause, even if it can be mirrored.
+    pub(crate) copy: bool,
+}
+
+/// One stream, and the direction in which it moves.
+#[derive(Clone, Copy)]
+struct Route<'a> {
+    stream: &'a str,
+    origin: &'a Side,
+    target: &'a Side,
+}
+
+impl Route<'_> {
+    const fn reversed(self) -> Self {
+        Self { stream: self.stream, origin: self.target, target: self.origin }
+    }
+}
+
+/// The two sides of a move.
+pub(crate) struct Move {
+    from: Side,
+    to: Side,
+}
+
+impl Move {
+    /// Connects, and checks that both domains respond.
+    pub(crate) async fn connect(access: &NatsAccess, from: String, to: String) -> Result<Self> {
+        // A request that is not permitted only times out, so this is the sole sign of the cause.
+        let on_event = |event: &Event| {
+            if let Event::ServerError(ServerError::Other(why)) = event {
+                warn(why);
+            }
+        };
+        let client = access.connect("jetwake move", on_event).await?;
+        Ok(Self {
+            from: Side::find(client.clone(), from).await?,
+            to: Side::find(client, to).await?,
+        })
+    }
+
+    const fn route<'a>(&'a self, stream: &'a str) -> Route<'a> {
+        Route { stream, origin: &self.from, target: &self.to }
+    }
+
+    /// Prints where each stream is.
+    pub(crate) async fn status(&self) -> Result<()> {
+        status::print(&self.from, &self.to).await
+    }
+
+    /// Prints the subject mappings that let the old side's clients reach the streams that have moved.
+    pub(crate) async fn mappings(&self) -> Result<()> {
+        let (old, new) = (self.from.streams().await?, self.to.streams().await?);
+        mappings::between(&old, &new, &self.to.domain).into_iter().for_each(say);
+        Ok(())
+    }
+
+    /// Mirrors these streams, or else all, and waits until the mirrors have caught up. A stream that
+    /// fails does not hold up the others.
+    pub(crate) async fn mirror(&self, mut streams: Vec<String>) -> Result<()> {
+        if streams.is_empty() {
+            streams.extend(self.from.streams().await?.iter().map(|info| info.name().to_owned()));
+        }
+        let mut failed = Vec::new();
+        for stream in streams {
+            if let Err(error) = mirror_one(self.route(&stream)).await {
+                warn(format!("{stream}: {error:#}"));
+                failed.push(stream);
+            }
+        }
+        ensure!(failed.is_empty(), "not mirrored: {}", failed.join(", "));
+        Ok(())
+    }
+
+    /// Lets the new side serve a stream.
+    pub(crate) async fn switch(&self, stream: &str, options: SwitchOptions) -> Result<()> {
+        switch::bring(self.route(stream), options).await.context(stream.to_owned())
+    }
+
+    /// Lets the old side serve a stream, wherever its move has got to.
+    pub(crate) async fn undo(&self, stream: &str, options: SwitchOptions) -> Result<()> {
+        switch::bring(self.route(stream).reversed(), options).await.context(stream.to_owned())
+    }
+
+    /// Deletes a stream's retired copy, on whichever side it is.
+    pub(crate) async fn finish(&self, stream: &str) -> Result<()> {
+        finish_one(self.route(stream)).await.context(stream.to_owned())
+    }
+}
+
+async fn mirror_one(route: Route<'_>) -> Result<()> {
+    let (current, stage) = stage::read(route).await?;
+    let (stream, serving) = (route.stream, &current.origin.domain);
+    let is_forward = *serving == route.origin.domain;
+    match (is_forward, stage) {
+        (true, Stage::Settled | Stage::Mirrored) | (false, Stage::Switched) => {}
+        (true, Stage::Switched) | (false, Stage::Settled) => {
+            say(format!("{stream}: is on {} already", route.target.domain));
+            return Ok(());
+        }
+        _ => anyhow::bail!("a switch or undo is under way: run one of them to end it"),
+    }
+    let origin = route.origin.stream(stream).await?;
+    obstacles::check_stream(route, &origin).await?;
+    if let Some(why) = config::why_not_mirrored(&origin) {
+        say(format!("{stream}: is {why}, so its switch copies it"));
+        return Ok(());
+    }
+    if stage == Stage::Switched {
+        switch::delete_retired(current).await?;
+    }
+    mirror::start(route, &origin).await?;
+    let last = mirror::catch_up(route).await?;
+    say(format!("{stream}: {} mirrors it, and has reached sequence {last}", route.target.domain));
+    Ok(())
+}
+
+async fn finish_one(route: Route<'_>) -> Result<()> {
+    let (current, stage) = stage::read(route).await?;
+    let is_moved = current.origin.domain == route.target.domain;
+    match stage {
+        Stage::Switched => switch::delete_retired(current).await,
+        Stage::Settled if is_moved => {
+            say(format!("{}: has no retired copy", route.stream));
+            Ok(())
+        }
+        _ => anyhow::bail!("it has no retired copy: switch it first"),
+    }
+}

@@ -1,0 +1,154 @@
+//! Gives a copy the same messages and last sequence as its origin. A mirror follows no deletes or purges.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use async_nats::Request;
+use futures_util::future::try_join_all;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::holdings::{self, Sequences};
+use super::info::{Refusal, StreamInfo, field};
+use super::progress::Progress;
+use super::side::PATIENCE;
+use super::{Route, config};
+
+/// The number of requests that are under way at a time.
+const WINDOW: usize = 256;
+/// The time by which the two sides may differ in expiring a message.
+const SKEW: Duration = Duration::from_secs(2);
+
+/// How the copy compares with the origin, after the deletions.
+pub(super) struct Comparison {
+    /// The messages that the origin has, and that the copy has passed without keeping them.
+    pub(super) missing: Sequences,
+    /// The number of the origin's messages that the copy has yet to reach.
+    pub(super) ahead: u64,
+    /// The copy's first message.
+    pub(super) first: Option<u64>,
+}
+
+/// Deletes from the copy what the origin has removed.
+pub(super) async fn trim(route: Route<'_>) -> Result<Comparison> {
+    // In this order, a message that only the copy has cannot be a new one.
+    let copy = holdings::read(route.target, route.stream).await?;
+    let origin = holdings::read(route.origin, route.stream).await?;
+    ensure!(copy.last <= origin.last, "the copy is ahead of the stream: undo, and mirror it again");
+    let end = copy.last.saturating_add(1);
+    let start = origin.held.first().unwrap_or(end).min(end);
+    if copy.held.first().is_some_and(|first| first < start) {
+        let purge = format!("STREAM.PURGE.{}", route.stream);
+        route.target.order(&purge, &json!({ "seq": start })).await?;
+    }
+    delete(route, &copy.held.within(start..end).without(&origin.held)).await?;
+    Ok(Comparison {
+        missing: origin.held.within(0..end).without(&copy.held),
+        ahead: origin.held.within(end..u64::MAX).count(),
+        first: copy.held.first(),
+    })
+}
+
+async fn delete(route: Route<'_>, sequences: &Sequences) -> Result<()> {
+    let mut progress = Progress::new(route.stream, "deleting removed messages");
+    let (total, mut done) = (sequences.count(), 0);
+    let mut sequences = sequences.iter();
+    while done < total {
+        let window = sequences.by_ref().take(WINDOW).map(|sequence| delete_one(route, sequence));
+        done += try_join_all(window).await?.len() as u64;
+        progress.show(done, total);
+    }
+    Ok(())
+}
+
+async fn delete_one(route: Route<'_>, sequence: u64) -> Result<()> {
+    let request = json!({ "seq": sequence, "no_erase": true });
+    let deleted =
+        route.target.order(&format!("STREAM.MSG.DELETE.{}", route.stream), &request).await;
+    // The copy's own limits may have been first.
+    let is_gone = |refusal: &Refusal| match refusal.err_code {
+        Refusal::NO_MESSAGE | Refusal::NO_SEQUENCE => true,
+        Refusal::NOT_DELETED => {
+            ["not found", "no message"].iter().any(|words| refusal.description.contains(words))
+        }
+        _ => false,
+    };
+    match deleted {
+        Err(error) if error.downcast_ref().is_some_and(is_gone) => Ok(()),
+        deleted => deleted,
+    }
+}
+
+/// Fails if the origin goes on holding messages that the copy lacks.
+pub(super) async fn check_missing(route: Route<'_>, missing: &Sequences) -> Result<()> {
+    if missing.count() == 0 {
+        return Ok(());
+    }
+    sleep(SKEW).await;
+    let expired = missing.without(&holdings::read(route.origin, route.stream).await?.held);
+    let lost = missing.without(&expired);
+    let Some(first) = lost.first() else { return Ok(()) };
+    bail!(
+        "the copy lacks {} of its messages, from sequence {first} on: undo, and mirror it again",
+        lost.count()
+    )
+}
+
+/// Makes the copy equal to an origin that stores nothing more. The copy must have reached its last message.
+pub(super) async fn settle(
+    route: Route<'_>,
+    origin: &StreamInfo,
+    mut copy: StreamInfo,
+) -> Result<()> {
+    if copy.state.last_seq < origin.state.last_seq {
+        pad(route, origin).await?;
+        copy = route.target.stream(route.stream).await?;
+    }
+    let (ours, theirs) = (&copy.state, &origin.state);
+    ensure!(
+        ours.last_seq == theirs.last_seq,
+        "the copy ends at sequence {}, and the stream at {}",
+        ours.last_seq,
+        theirs.last_seq
+    );
+    if (ours.first_seq, ours.messages) == (theirs.first_seq, theirs.messages) {
+        return Ok(());
+    }
+    let Comparison { mut missing, first, .. } = trim(route).await?;
+    if field(&origin.config, "max_age").as_u64() > Some(0) {
+        // The oldest messages expire all the time, and waiting for that would prolong the pause.
+        missing = missing.within(first.unwrap_or_default()..u64::MAX);
+    }
+    check_missing(route, &missing).await
+}
+
+/// Raises the copy's last sequence over messages that the origin removed before they were copied.
+/// No request does that in a stream with messages, so this stores fillers and purges them.
+async fn pad(route: Route<'_>, origin: &StreamInfo) -> Result<()> {
+    let (Route { stream, target, .. }, last) = (route, origin.state.last_seq);
+    let mut parked = config::parked(route, origin)?;
+    parked.remove("max_msgs");
+    parked.remove("discard_new_per_subject");
+    target.update(&parked).await?;
+    let purge = format!("STREAM.PURGE.{stream}");
+    let state = target.stream(stream).await?.state;
+    if state.messages == 0 {
+        target.order(&purge, &json!({ "seq": last + 1 })).await?;
+    }
+    let subject = config::parked_subject(target, stream);
+    let deadline = Instant::now() + PATIENCE;
+    let mut reached = target.stream(stream).await?.state.last_seq;
+    while reached < last {
+        let fillers =
+            (reached..last).take(WINDOW).map(|_| target.request(subject.clone(), Request::new()));
+        match try_join_all(fillers).await {
+            // The new subject has yet to reach this server.
+            Err(error) if Refusal::code_of(&error).is_none() && Instant::now() < deadline => {
+                sleep(Duration::from_millis(20)).await;
+            }
+            stored => drop(stored?),
+        }
+        reached = target.stream(stream).await?.state.last_seq;
+    }
+    target.order(&purge, &json!({ "filter": subject })).await
+}

@@ -1,0 +1,169 @@
+//! The JetStream API of one domain.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use async_nats::{Client, Request};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::info::{Config, ConsumerInfo, Refusal, StreamInfo, text};
+
+/// The timeout of one request.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The time for which a request is repeated while its group has no leader. It covers an election.
+pub(super) const PATIENCE: Duration = Duration::from_secs(15);
+const RETRY: Duration = Duration::from_millis(50);
+
+pub(super) struct Side {
+    pub(super) client: Client,
+    pub(super) domain: String,
+    /// The API level: 1 from nats-server 2.11, and 4 from 2.14.
+    pub(super) level: u64,
+}
+
+impl Side {
+    pub(super) async fn find(client: Client, domain: String) -> Result<Self> {
+        let mut side = Self { client, domain, level: 0 };
+        let account =
+            side.request(side.subject("INFO"), Request::new()).await.with_context(|| {
+                format!(
+                    "no JetStream serves the domain {}: check its name and the leaf connection",
+                    side.domain
+                )
+            })?;
+        side.level = account["api"]["level"].as_u64().unwrap_or_default();
+        Ok(side)
+    }
+
+    /// The prefix of the API's subjects.
+    pub(super) fn prefix(&self) -> String {
+        format!("$JS.{}.API", self.domain)
+    }
+
+    pub(super) fn subject(&self, operation: &str) -> String {
+        format!("{}.{operation}", self.prefix())
+    }
+
+    /// Sends one request to any subject. An error response becomes a [`Refusal`], and an empty one `null`.
+    pub(super) async fn request(&self, subject: String, request: Request) -> Result<Value> {
+        let timeout = request.timeout.unwrap_or(Some(TIMEOUT));
+        let reply = self.client.send_request(subject, request.timeout(timeout)).await;
+        // The client's error repeats its source in its own text.
+        parse(&reply.map_err(|error| anyhow!("{error}"))?.payload)
+    }
+
+    /// Calls the API, and repeats the request while nobody can serve it. So it must be idempotent.
+    pub(super) async fn call<T: DeserializeOwned>(
+        &self,
+        operation: &str,
+        body: &Value,
+    ) -> Result<T> {
+        let deadline = Instant::now() + PATIENCE;
+        let payload = if body.is_null() { String::new() } else { body.to_string() };
+        let response = loop {
+            let request = Request::new().payload(payload.clone().into());
+            match self.request(self.subject(operation), request).await.and_then(from_leader) {
+                Err(error) if is_transient(&error) && Instant::now() < deadline => {
+                    sleep(RETRY).await
+                }
+                response => break response,
+            }
+        };
+        let typed = response.and_then(|response| Ok(serde_json::from_value(response)?));
+        typed.with_context(|| format!("{operation} on {}", self.domain))
+    }
+
+    /// Like [`call`](Self::call), for a response of which only the success matters.
+    pub(super) async fn order(&self, operation: &str, body: &Value) -> Result<()> {
+        self.call::<Value>(operation, body).await.map(drop)
+    }
+
+    pub(super) async fn stream(&self, stream: &str) -> Result<StreamInfo> {
+        self.call(&format!("STREAM.INFO.{stream}"), &Value::Null).await
+    }
+
+    pub(super) async fn stream_if_any(&self, stream: &str) -> Result<Option<StreamInfo>> {
+        unless(Refusal::NO_STREAM, self.stream(stream).await)
+    }
+
+    pub(super) async fn update(&self, config: &Config) -> Result<()> {
+        self.order(&format!("STREAM.UPDATE.{}", text(config, "name")), &json!(config)).await
+    }
+
+    pub(super) async fn delete_stream(&self, stream: &str) -> Result<()> {
+        let deleted = self.order(&format!("STREAM.DELETE.{stream}"), &Value::Null).await;
+        unless(Refusal::NO_STREAM, deleted).map(drop)
+    }
+
+    pub(super) async fn consumer(&self, stream: &str, name: &str) -> Result<ConsumerInfo> {
+        self.call(&format!("CONSUMER.INFO.{stream}.{name}"), &Value::Null).await
+    }
+
+    pub(super) async fn delete_consumer(&self, stream: &str, name: &str) -> Result<()> {
+        let deleted = self.order(&format!("CONSUMER.DELETE.{stream}.{name}"), &Value::Null).await;
+        unless(Refusal::NO_CONSUMER, deleted).map(drop)
+    }
+
+    pub(super) async fn streams(&self) -> Result<Vec<StreamInfo>> {
+        self.list("STREAM.LIST", "streams").await
+    }
+
+    pub(super) async fn consumers(&self, stream: &str) -> Result<Vec<ConsumerInfo>> {
+        self.list(&format!("CONSUMER.LIST.{stream}"), "consumers").await
+    }
+
+    async fn list<T: DeserializeOwned>(&self, operation: &str, key: &str) -> Result<Vec<T>> {
+        let mut all = Vec::new();
+        loop {
+            let mut page: Config = self.call(operation, &json!({ "offset": all.len() })).await?;
+            let items: Option<Vec<T>> =
+                serde_json::from_value(page.remove(key).unwrap_or_default())?;
+            let items = items.unwrap_or_default();
+            let is_empty = items.is_empty();
+            all.extend(items);
+            if is_empty || page.get("total").and_then(Value::as_u64) <= Some(all.len() as u64) {
+                return Ok(all);
+            }
+        }
+    }
+}
+
+/// Turns the refusal with this code into `None`.
+pub(super) fn unless<T>(code: u32, result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if Refusal::code_of(&error) == Some(code) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Whether a request may succeed later, or may even have taken effect.
+pub(super) fn is_transient(error: &anyhow::Error) -> bool {
+    matches!(
+        Refusal::code_of(error),
+        None | Some(Refusal::NOT_AVAILABLE | Refusal::TOO_MANY_REQUESTS)
+    )
+}
+
+fn parse(payload: &[u8]) -> Result<Value> {
+    if payload.is_empty() {
+        return Ok(Value::Null);
+    }
+    let not_json = || format!("unexpected response: {}", String::from_utf8_lossy(payload));
+    let response: Value = serde_json::from_slice(payload).with_context(not_json)?;
+    match response.get("error") {
+        Some(error) => Err(serde_json::from_value::<Refusal>(error.clone())?.into()),
+        None => Ok(response),
+    }
+}
+
+/// Refuses what a group without a leader has reported, or a list that lacks such a group.
+fn from_leader(response: Value) -> Result<Value> {
+    let cluster = &response["cluster"];
+    let is_replicated = cluster["replicas"].as_array().is_some_and(|replicas| !replicas.is_empty());
+    ensure!(!is_replicated || cluster["leader"].is_string(), "it has no leader");
+    let missing = &response["missing"];
+    ensure!(missing.as_array().is_none_or(Vec::is_empty), "these do not respond: {missing}");
+    Ok(response)
+}

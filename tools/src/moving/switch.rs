@@ -1,0 +1,182 @@
+//! Takes a stream from any stage to the side on which it is wanted.
+
+use anyhow::{Result, bail};
+
+use super::config::{self, FROM, RESTORED};
+use super::info::text;
+use super::progress::{say, warn};
+use super::stage::{self, Stage};
+use super::{Route, SwitchOptions, consumers, mirror, obstacles, pause};
+
+/// Lets the route's target serve the stream.
+pub(super) async fn bring(route: Route<'_>, options: SwitchOptions) -> Result<()> {
+    let (current, stage) = stage::read(route).await?;
+    let is_under_way = current.origin.domain == route.origin.domain;
+    match (is_under_way, stage) {
+        (true, Stage::Settled | Stage::Mirrored) => depart(route, options).await?,
+        (true, Stage::Paused) => resume(route, options).await?,
+        (true, Stage::Promoted) => {}
+        (true, Stage::Switched) => return conclude(route).await,
+        (false, Stage::Settled | Stage::Mirrored | Stage::Paused) => {
+            return cancel(current, stage).await;
+        }
+        (false, Stage::Promoted | Stage::Switched) => {
+            if stage == Stage::Promoted {
+                complete(current, options).await?;
+            }
+            depart(route, options).await?;
+        }
+    }
+    complete(route, options).await?;
+    conclude(route).await
+}
+
+/// Copies a stream that its origin serves, and promotes the copy.
+async fn depart(route: Route<'_>, mut options: SwitchOptions) -> Result<()> {
+    let origin = route.origin.stream(route.stream).await?;
+    obstacles::check_stream(route, &origin).await?;
+    obstacles::check_origins(route, &origin.config).await?;
+    if stage::read(route).await?.1 == Stage::Switched {
+        delete_retired(route.reversed()).await?;
+    }
+    options.copy |= config::why_not_mirrored(&origin).is_some();
+    if options.copy {
+        delete_copy(route).await?;
+        consumers::hold(route, options.drain).await?;
+    } else {
+        // An earlier attempt with a snapshot may have been killed.
+        consumers::release(route).await?;
+        mirror::start(route, &origin).await?;
+        mirror::catch_up(route).await?;
+    }
+    let promoted = async {
+        if !options.copy {
+            consumers::prepare(route).await?;
+        }
+        promote(route, options).await
+    };
+    let result = promoted.await;
+    if result.is_err()
+        && let Err(error) = tidy(route).await
+    {
+        warn(format!("{}: run undo, because cleaning up has failed: {error:#}", route.stream));
+    }
+    result
+}
+
+/// After a failed switch, leaves no consumer held while the origin serves the stream.
+async fn tidy(route: Route<'_>) -> Result<()> {
+    match stage::read(route).await?.1 {
+        Stage::Settled => consumers::release(route).await,
+        Stage::Mirrored => {
+            consumers::release(route).await?;
+            consumers::discard(route).await
+        }
+        Stage::Paused | Stage::Promoted | Stage::Switched => Ok(()),
+    }
+}
+
+/// Goes on with a pause in which an earlier command has ended.
+async fn resume(route: Route<'_>, mut options: SwitchOptions) -> Result<()> {
+    let origin = route.origin.stream(route.stream).await?;
+    let copy = route.target.stream_if_any(route.stream).await?;
+    let is_mirrored = copy.is_some_and(|copy| mirror::is_mirror_of(&copy, &origin));
+    if is_mirrored && origin.metadata(RESTORED).is_none() {
+        options.copy = false;
+        return promote(route, options).await;
+    }
+    // The copy starts again, and publishers need not wait for that.
+    cancel(route, Stage::Paused).await?;
+    depart(route, options).await
+}
+
+async fn promote(route: Route<'_>, options: SwitchOptions) -> Result<()> {
+    let pause::Handover { last, pause } = pause::run(route, options).await?;
+    say(format!(
+        "{}: {} takes its publishes after sequence {last}, with a pause of {} ms",
+        route.stream,
+        route.target.domain,
+        pause.as_millis()
+    ));
+    Ok(())
+}
+
+/// Lets the consumers follow a promotion, and seals the origin.
+async fn complete(route: Route<'_>, options: SwitchOptions) -> Result<()> {
+    let Route { stream, origin, target } = route;
+    let retired = origin.stream(stream).await?;
+    let is_restored = retired.metadata(RESTORED).is_some();
+    consumers::hold(route, if is_restored { Default::default() } else { options.drain }).await?;
+    match consumers::hand_over(route, is_restored).await? {
+        0 => {}
+        1 => say(format!("{stream}: 1 consumer goes on at {}", target.domain)),
+        count => say(format!("{stream}: {count} consumers go on at {}", target.domain)),
+    }
+    if text(&retired.config, "retention") == "interest" {
+        let mut config = target.stream(stream).await?.config;
+        config.insert("retention".into(), "interest".into());
+        target.update(&config).await?;
+    }
+    // No update unseals it, so an application that declares its stream cannot give it the subjects again.
+    let mut sealed = retired.config;
+    sealed.insert("sealed".into(), true.into());
+    origin.update(&sealed).await
+}
+
+/// Deletes the retired copy of a bucket, and says what is left to the operator.
+async fn conclude(route: Route<'_>) -> Result<()> {
+    let Route { stream, origin, target } = route;
+    let readers = obstacles::readers(origin, stream).await?;
+    let is_bucket = origin.stream(stream).await?.is_bucket();
+    // A client that opens the bucket there would read old values without an error.
+    if is_bucket && readers.is_empty() {
+        delete_retired(route).await?;
+    } else if is_bucket {
+        warn(format!("{stream}: its retired copy serves stale reads until you finish it"));
+    }
+    say(format!("{stream}: is on {}", target.domain));
+    for reader in readers {
+        say(format!("{stream}: {reader} copies nothing new until it is on {} too", target.domain));
+    }
+    say(format!(
+        "{stream}: load the output of `jetwake move mappings` now, or give its clients the domain {}",
+        target.domain
+    ));
+    Ok(())
+}
+
+/// Ends a move whose copy is not promoted.
+async fn cancel(route: Route<'_>, stage: Stage) -> Result<()> {
+    // First, so that no late promotion can give the subjects to both.
+    delete_copy(route).await?;
+    if stage == Stage::Paused {
+        let own = config::own(&route.origin.stream(route.stream).await?)?;
+        pause::restore_origin(route, &own).await?;
+    } else {
+        consumers::release(route).await?;
+    }
+    say(format!("{}: is on {}, without a copy", route.stream, route.origin.domain));
+    Ok(())
+}
+
+/// Deletes the target's copy, if there is one and it is not promoted.
+async fn delete_copy(route: Route<'_>) -> Result<()> {
+    match route.target.stream_if_any(route.stream).await? {
+        Some(copy) if copy.metadata(FROM).is_none() => {
+            bail!("{} serves it now", route.target.domain)
+        }
+        // An incomplete restore does not show as a stream, and a deletion ends it.
+        _ => route.target.delete_stream(route.stream).await,
+    }
+}
+
+/// Deletes the sealed origin of a stream that has been switched.
+pub(super) async fn delete_retired(route: Route<'_>) -> Result<()> {
+    let Route { stream, origin, target } = route;
+    if let Some(reader) = obstacles::readers(origin, stream).await?.first() {
+        bail!("{reader} still reads its retired copy, so move {reader} to {} first", target.domain);
+    }
+    origin.delete_stream(stream).await?;
+    say(format!("{stream}: its retired copy on {} is deleted", origin.domain));
+    Ok(())
+}
