@@ -106,7 +106,7 @@ fn run(blocks: &[Block], program: &Path) {
     let mut script: String =
         blocks.iter().map(|block| format!("{}printf %s '{END}'\n", block.commands)).collect();
     let ports = Ports::claim();
-    let usual = ["4222", "6222", "8222"];
+    let usual = ["4222", "6222", "7422", "8222"];
     for port in usual {
         script = script.replace(port, &format!("<{port}>"));
     }
@@ -135,6 +135,11 @@ fn the_first_steps_lead_to_safe_publishing() {
 #[test]
 fn a_nats_server_is_replaced_and_comes_back() {
     follow(&["procedures/swap"]);
+}
+
+#[test]
+fn a_running_nats_server_moves_stream_by_stream() {
+    follow(&["procedures/move"]);
 }
 
 /// `JETWAKE_PREVIOUS` names the release that runs before the upgrade, and after the way back.
