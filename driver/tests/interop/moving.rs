@@ -4,13 +4,15 @@ mod clients;
 mod sides;
 mod tripwire;
 
+use std::time::Duration;
+
 use async_nats::jetstream::{self, kv, object_store};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::support::{PATIENCE, Run, assert_contains, ensure, eventually, jetwake};
 use clients::{Ledger, ack, consume, fill, publish, pull, sequence};
@@ -224,6 +226,9 @@ async fn a_push_consumer_follows_by_itself_and_a_late_ack_counts() {
         let is_paused =
             async || sides.old.call("CONSUMER.INFO.ORDERS.C", Value::Null).await["paused"] == true;
         eventually("a pause", is_paused).await;
+        sleep(Duration::from_millis(500)).await;
+        let waiting = sides.new.call("CONSUMER.INFO.ORDERS.C", Value::Null).await;
+        assert_eq!(waiting["paused"], true, "the new consumer waits for the ack");
         ack(&client, &first).await;
     };
     tokio::join!(sides.run("switch ORDERS --drain 60s"), late_ack).0.succeeds();
