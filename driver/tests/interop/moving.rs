@@ -1,6 +1,8 @@
 //! `jetwake move` between real nats-servers and `jetwake serve`, as `docs/moving.md` describes it.
 
 mod clients;
+mod forwarding;
+mod limits;
 mod sides;
 mod tripwire;
 
@@ -9,7 +11,7 @@ use std::time::Duration;
 use async_nats::jetstream::{self, kv, object_store};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
 use tokio::time::{sleep, timeout};
@@ -259,6 +261,11 @@ async fn a_bucket_and_an_object_store_follow_through_the_mappings() {
         assert_eq!((sides.new.contents(stream).await, sides.new.config(stream).await), before);
     }
     assert!(bucket.get("kept").await.is_err() && context.get_key_value("B").await.is_err());
+    let again = kv::Config { bucket: "B".into(), history: 2, ..Default::default() };
+    assert!(context.create_key_value(again.clone()).await.is_err());
+    assert!(context.create_or_update_key_value(again).await.is_err());
+    let again = object_store::Config { bucket: "O".into(), ..Default::default() };
+    assert!(context.create_object_store(again).await.is_err());
 
     sides.forward().await;
     assert_eq!(bucket.update("kept", "new".into(), 4).await.expect("an update"), 6);
@@ -271,19 +278,18 @@ async fn a_bucket_and_an_object_store_follow_through_the_mappings() {
 
     sides.run("undo KV_B").await.succeeds();
     sides.forward().await;
-    assert!(!sides.new.has("KV_B").await);
     assert_eq!(bucket.get("kept").await.expect("a get"), Some("new".into()));
     assert_eq!(bucket.update("kept", "back".into(), 6).await.expect("an update"), 7);
 }
 
-#[tokio::test]
-async fn an_interest_stream_keeps_what_its_consumers_need() {
+async fn an_interest_stream_keeps_what_its_consumers_need(max_msgs: i64) {
     let Some(sides) = Sides::start(1).await else { return };
     let (old, new, client) = (&sides.old, &sides.new, sides.old_client().await);
-    old.create(json!({ "name": "S", "subjects": ["s.*"], "retention": "interest" })).await;
-    for name in ["fast", "slow"] {
-        old.declare("S", name, json!({ "filter_subject": "s.a" })).await;
-    }
+    let config =
+        json!({ "name": "S", "subjects": ["s.*"], "retention": "interest", "max_msgs": max_msgs });
+    old.create(config).await;
+    old.declare("S", "fast", json!({ "filter_subject": "s.a" })).await;
+    old.attach("S", "slow", json!({ "filter_subject": "s.a", "ack_policy": "explicit" })).await;
     fill(&client, "s.a", 3).await;
     sides.run("mirror").await.succeeds();
     fill(&client, "s.a", 3).await;
@@ -302,6 +308,22 @@ async fn an_interest_stream_keeps_what_its_consumers_need() {
     assert_eq!(consume(&client, "S", "slow", 3).await, [5, 6, 8]);
     assert_eq!(consume(&client, "S", "fast", 2).await, [6, 8]);
     old.await_count("S", 0).await;
+}
+
+test_cases!(an_interest_stream_keeps_what_its_consumers_need: mirrored = -1, copied = 100);
+
+#[tokio::test]
+async fn an_undo_removes_the_mirrors_consumer_from_an_interest_stream() {
+    let Some(mut sides) = Sides::start(1).await else { return };
+    let old = sides.old.clone();
+    old.create(json!({ "name": "S", "retention": "interest" })).await;
+    old.declare("S", "C", json!({})).await;
+    fill(&old.client, "S", 1).await;
+    sides.run("mirror").await.succeeds();
+    // A server that starts again has forgotten that its mirror has a durable consumer.
+    sides.restart_new().await;
+    sides.run("undo S").await.succeeds();
+    assert_eq!(old.consumer_names("S").await, json!(["C"]));
 }
 
 async fn a_work_queue_is_copied_with_its_pending_jobs(size: usize) {
@@ -457,8 +479,7 @@ async fn a_pause_that_fails_gives_the_subjects_back() {
     ended.fails(1, "old serves the stream: the mirror has not caught up within --max-pause 300ms");
 
     let stopped = Stopped::at(&sides, "switch ORDERS --max-pause 60s", in_pause).await;
-    let process = stopped.child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-    kill_process(process.expect("it runs"), Signal::INT).expect("a signal");
+    stopped.interrupt();
     stopped.go_on().await.fails(1, "old serves the stream: interrupted");
 
     let stopped =
@@ -467,6 +488,54 @@ async fn a_pause_that_fails_gives_the_subjects_back() {
     stopped.go_on().await.fails(1, "old serves the stream: STREAM.UPDATE.ORDERS on new");
     assert_eq!(fill(&client, "orders.new", 1).await, 2);
     assert_eq!(sides.old.config("ORDERS").await, config);
+}
+
+#[tokio::test]
+async fn a_signal_ends_a_drain_and_leaves_no_consumer_paused_unseen() {
+    let Some(sides) = Sides::start(1).await else { return };
+    let (old, client) = (&sides.old, sides.old_client().await);
+    for (stream, retention, error) in [
+        ("Q", "workqueue", "old serves the stream: interrupted"),
+        ("S", "limits", "its consumers have yet to follow"),
+    ] {
+        old.create(json!({ "name": stream, "retention": retention })).await;
+        old.declare(stream, "C", json!({})).await;
+        fill(&client, stream, 2).await;
+        pull(&client, stream, "C", 1).await;
+        let words = format!("switch {stream} --drain 20s");
+        let stopped = Stopped::at(&sides, &words, "old.API.CONSUMER.PAUSE").await;
+        stopped.interrupt();
+        stopped.go_on().await.fails(1, error);
+    }
+    assert_eq!(consume(&client, "Q", "C", 1).await, [2]);
+    assert_contains(sides.run("status").await.succeeds(), "S  on new, WITHOUT ITS CONSUMERS");
+}
+
+#[tokio::test]
+async fn a_copy_whose_target_falls_silent_gives_the_subjects_back() {
+    let Some(sides) = Sides::start(1).await else { return };
+    let client = sides.old_client().await;
+    sides.old.create(json!({ "name": "Q", "retention": "workqueue" })).await;
+    let stopped = Stopped::at(&sides, "switch Q", "$JS.SNAPSHOT.RESTORE").await;
+    sides.signal_new(Signal::STOP);
+    let publisher = async {
+        assert_eq!(fill(&client, "Q", 1).await, 1);
+        sides.signal_new(Signal::CONT);
+    };
+    tokio::join!(stopped.go_on(), publisher).0.fails(1, "old serves the stream: the restore on");
+}
+
+#[tokio::test]
+async fn the_status_names_a_stream_that_does_not_respond() {
+    let Some(mut sides) = Sides::start(3).await else { return };
+    for (name, server) in [("KEPT", "s0"), ("LOST", "s2")] {
+        sides.old.create(json!({ "name": name, "placement": { "tags": [server] } })).await;
+    }
+    sides.kill_old(2);
+    let has_leader = async || sides.old.ask("STREAM.NAMES", Value::Null).await;
+    eventually("a meta leader", has_leader).await;
+    let status = sides.run("status").await.succeeds();
+    assert_contains(status, "KEPT  on old\nLOST  does not respond on old");
 }
 
 #[tokio::test]
@@ -483,6 +552,9 @@ async fn what_cannot_move_is_refused_without_a_change() {
             json!({ "name": "TAKEN", "subjects": ["taken.a"] }),
             "TWICE on new takes its subject taken.a",
         ),
+        (json!({ "name": "a\"b" }), "cannot be written in a mapping"),
+        (json!({ "name": "$1" }), "cannot be written in a mapping"),
+        (json!({ "name": "{{x}}", "subjects": ["x"] }), "cannot be written in a mapping"),
         (json!({ "name": "TWICE" }), "both old and new serve a stream of this name"),
     ];
     for (config, why) in streams {
@@ -494,7 +566,12 @@ async fn what_cannot_move_is_refused_without_a_change() {
         }
         assert_eq!(sides.old.config(name).await, before);
     }
+    sides.old.create(json!({ "name": "READ", "retention": "interest" })).await;
+    sides.old.attach("READ", "O", json!({ "ack_policy": "none", "mem_storage": true })).await;
+    sides.run("switch READ").await.fails(1, "keeps messages for the ordered consumer O");
     assert_eq!(sides.new.call("STREAM.NAMES", Value::Null).await["streams"], json!(["TWICE"]));
+    assert_contains(sides.run("mappings").await.stderr, "TWICE: both old and new serve");
+    sides.run("sweep").await.fails(1, "TWICE: both old and new serve");
     assert_contains(sides.run("status").await.succeeds(), "COUNTER  on old, cannot be moved: ");
     sides.run("finish TAKEN").await.fails(1, "it has no retired copy");
     sides.run("switch NONE").await.fails(1, "neither old nor new has such a stream");
@@ -504,5 +581,7 @@ async fn what_cannot_move_is_refused_without_a_change() {
         jetwake(&["move", "--server", &server, "--from", "old", "--to", domain, "status"]).run()
     };
     to("old").fails(2, "expected another domain");
-    to("mew").fails(1, "no JetStream serves the domain mew");
+    to("mew").fails(1, "domain mew: check its name and the leaf connection: no responders\n");
+    let mut through_new = sides.command_through(&sides.new_address(), "status");
+    through_new.run().fails(1, "connect to a server of old");
 }

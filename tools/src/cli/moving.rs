@@ -11,7 +11,7 @@ use super::{Failure, block_on};
 /// Move running streams from one cluster to another, such as from nats-server to jetwake.
 ///
 /// The two clusters have different JetStream domains, and a leaf connection joins them. Each stream
-/// is mirrored, and then switched over with its sequences and durable consumers. Its publishers
+/// is mirrored, and then switched over with its sequences and consumers. Its publishers
 /// pause only while the mirror makes up its last lag. Every step can be killed, repeated and undone.
 #[derive(Args)]
 #[command(after_help = AFTER)]
@@ -41,10 +41,13 @@ enum MoveStep {
         #[arg(value_name = "STREAM", value_parser = name)]
         streams: Vec<String>,
     },
-    /// Hand a stream's subjects and durable consumers over to the new cluster.
+    /// Hand a stream's subjects and consumers over to the new cluster.
     Switch(SwitchArguments),
-    /// Print the subject mappings that forward the old cluster's clients to the switched streams.
+    /// Print the entries of a mappings block that forward the old cluster's clients to the switched
+    /// streams.
     Mappings,
+    /// Check that the mappings are loaded, and send the clients of the retired copies on.
+    Sweep,
     /// Drop a stream's mirror or, after its switch, move it back with everything written since.
     Undo(SwitchArguments),
     /// Delete the retired copy that a switch or undo has left.
@@ -52,6 +55,11 @@ enum MoveStep {
         /// The stream.
         #[arg(value_parser = name)]
         stream: String,
+
+        /// Do not wait for pulls at the retired copy to expire. Their clients get an error, at which
+        /// many stop.
+        #[arg(long)]
+        end_pulls: bool,
     },
 }
 
@@ -70,7 +78,7 @@ struct SwitchArguments {
     drain: Duration,
 
     /// Copy the whole stream while its publishers pause, however long that takes, and use no mirror.
-    /// A work queue is always copied.
+    /// A stream that cannot be mirrored, such as a work queue, is always copied.
     #[arg(long)]
     copy: bool,
 }
@@ -86,10 +94,10 @@ Examples:
   move='jetwake move --server nats://127.0.0.1:4222 --from old --to new'
   $move mirror
   $move switch ORDERS
-  $move mappings > moved.conf
+  $move mappings > moved.conf && nats-server --signal reload && $move sweep
   $move status
 
-The user must belong to the streams' account. It needs permission to publish to $JS.> and \
+Connect to a server of the old cluster. The user must belong to the streams' account. It needs permission to publish to $JS.> and \
 jetwake.move.>, and to subscribe to _INBOX.>.";
 
 /// Parses the name of a stream or domain, which becomes one token of a subject.
@@ -122,8 +130,9 @@ pub(super) fn run(arguments: MoveArguments) -> Result<(), Failure> {
             MoveStep::Mirror { streams } => sides.mirror(streams).await,
             MoveStep::Switch(switch) => sides.switch(&switch.stream, switch.options()).await,
             MoveStep::Mappings => sides.mappings().await,
+            MoveStep::Sweep => sides.sweep().await,
             MoveStep::Undo(undo) => sides.undo(&undo.stream, undo.options()).await,
-            MoveStep::Finish { stream } => sides.finish(&stream).await,
+            MoveStep::Finish { stream, end_pulls } => sides.finish(&stream, end_pulls).await,
         }?)
     })
 }

@@ -1,10 +1,12 @@
 //! The configurations that a stream has during its move, all derived from its own.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use super::Route;
-use super::info::{Config, StreamInfo, field, text};
+use super::info::{Config, StreamInfo, field, limit, text};
 use super::side::Side;
 
 /// In the metadata of a copy that is not yet promoted: the origin's domain and creation time.
@@ -26,15 +28,41 @@ pub(super) fn parked_subject(side: &Side, stream: &str) -> String {
     format!("{PARKED}.{}.{stream}", side.domain)
 }
 
+/// The prefix of the deliver subjects by which the origin knows the consumers of the target's mirror.
+pub(super) fn deliver_prefix(route: Route<'_>) -> String {
+    format!("$JS.MOVE.{}", route.target.domain)
+}
+
+/// The `inactive_threshold` that a mirror requests for its consumer.
+const MIRROR_THRESHOLD: Duration = Duration::from_secs(10);
+
 /// What keeps a stream from being mirrored, if anything.
 pub(super) fn why_not_mirrored(stream: &StreamInfo) -> Option<&'static str> {
-    if text(&stream.config, "retention") == "workqueue" {
+    let (config, retention) = (&stream.config, text(&stream.config, "retention"));
+    let sizes = ["max_msgs", "max_bytes", "max_msgs_per_subject"];
+    let has_size_limit = sizes.iter().any(|key| limit(config, key).is_some());
+    let consumer_limit = |key: &str| limit(field(config, "consumer_limits").as_object()?, key);
+    let is_brief = |nanos| Duration::from_nanos(nanos) < MIRROR_THRESHOLD;
+    if retention == "workqueue" {
         // A mirror would take its jobs.
         Some("a work queue")
+    } else if retention == "interest" && has_size_limit {
+        // What it keeps until the mirror acknowledges would displace what its consumers need.
+        Some("an interest stream with a size limit")
+    } else if consumer_limit("max_ack_pending").is_some()
+        || consumer_limit("inactive_threshold").is_some_and(is_brief)
+    {
+        // They refuse a mirror's consumer.
+        Some("a stream with consumer limits")
     } else {
         // A mirror cannot change its origin.
-        is_mirror(&stream.config).then_some("a mirror")
+        is_mirror(config).then_some("a mirror")
     }
+}
+
+/// Whether a stream is in use, and not a move's copy.
+pub(super) fn serves(stream: &StreamInfo) -> bool {
+    stream.metadata(FROM).or(stream.metadata(TO)).is_none()
 }
 
 pub(super) fn is_mirror(config: &Config) -> bool {
@@ -99,6 +127,18 @@ pub(super) fn retired(
     config
 }
 
+/// The origin at the end of its switch. It keeps the name, and no update unseals it, so an
+/// application that declares its stream cannot get a second one.
+pub(super) fn sealed(retired: &StreamInfo) -> Config {
+    let mut config = retired.config.clone();
+    if retired.name().starts_with("KV_") {
+        // Clients refuse to open a bucket without a history, and so read no stale values.
+        config = without(&config, &["max_msgs_per_subject", "discard_new_per_subject"]);
+    }
+    config.insert("sealed".into(), true.into());
+    config
+}
+
 /// The sources that a retired stream's copy gets at its promotion.
 pub(super) fn saved_sources(stream: &StreamInfo) -> Result<Option<Value>> {
     let saved = stream.metadata(SOURCES).map(serde_json::from_str).transpose();
@@ -109,6 +149,8 @@ pub(super) fn saved_sources(stream: &StreamInfo) -> Result<Option<Value>> {
 pub(super) fn parked(route: Route<'_>, origin: &StreamInfo) -> Result<Config> {
     let mut config = without(&promoted(&own(origin)?), &ACTIVE);
     config = without(&config, &["deny_delete", "deny_purge", "no_ack", "first_seq"]);
+    // The origin may have stored larger messages under an earlier limit.
+    config.remove("max_msg_size");
     if !is_mirror(&config) {
         config.insert("subjects".into(), json!([parked_subject(route.target, route.stream)]));
     }
@@ -117,15 +159,16 @@ pub(super) fn parked(route: Route<'_>, origin: &StreamInfo) -> Result<Config> {
     Ok(config)
 }
 
+/// The target while it takes fillers, which must not displace a message.
+pub(super) fn padded(route: Route<'_>, origin: &StreamInfo) -> Result<Config> {
+    Ok(without(&parked(route, origin)?, &["max_msgs", "max_bytes", "discard_new_per_subject"]))
+}
+
 /// The target while it mirrors the origin.
 pub(super) fn mirror(route: Route<'_>, origin: &StreamInfo) -> Result<Config> {
     let forbidden = ["subjects", "allow_atomic", "allow_batched"];
     let mut config = without(&parked(route, origin)?, &forbidden);
-    if text(&origin.config, "retention") == "interest" {
-        // The origin keeps what a full mirror does not take, and would soon refuse its publishers.
-        config = without(&config, &["discard", "discard_new_per_subject"]);
-    }
-    let external = json!({ "api": route.origin.prefix() });
+    let external = json!({ "api": route.origin.prefix(), "deliver": deliver_prefix(route) });
     config.insert("mirror".into(), json!({ "name": route.stream, "external": external }));
     Ok(config)
 }

@@ -1,4 +1,4 @@
-//! Moves a stream's durable consumers, with their configurations and positions.
+//! Moves a stream's consumers, with their configurations and positions.
 //!
 //! The move *holds* a consumer by pausing it until [`HELD`], a time by which it recognises its own
 //! pauses. A consumer on the target stays held until it has its position, and one on the origin from
@@ -22,21 +22,18 @@ const WINDOW: usize = 32;
 /// The API level that has `CONSUMER.RESET`.
 const RESET_LEVEL: u64 = 4;
 
-fn is_held(consumer: &ConsumerInfo) -> bool {
+pub(super) fn is_held(consumer: &ConsumerInfo) -> bool {
     text(&consumer.config, "pause_until") == HELD
 }
 
-/// The consumers of applications that outlive their clients. A mirror's own consumer is not among them.
-async fn durables(side: &Side, stream: &str) -> Result<Vec<ConsumerInfo>> {
+/// The consumers that move: those of applications, except for the ordered ones.
+pub(super) async fn movable(side: &Side, stream: &str) -> Result<Vec<ConsumerInfo>> {
     let mut consumers = side.consumers(stream).await?;
-    consumers.retain(|ConsumerInfo { name, config, .. }| {
-        let serves_link = name.starts_with("JS_MIRROR_") || name.starts_with("JS_SRC_");
-        !text(config, "durable_name").is_empty() && !serves_link
-    });
+    consumers.retain(|consumer| !consumer.serves_link() && !consumer.is_ordered());
     Ok(consumers)
 }
 
-async fn for_each<'a>(
+pub(super) async fn for_each<'a>(
     consumers: impl IntoIterator<Item = &'a ConsumerInfo>,
     step: impl AsyncFn(&ConsumerInfo) -> Result<()>,
 ) -> Result<()> {
@@ -60,11 +57,11 @@ async fn pause(side: &Side, stream: &str, name: &str, until: &Value) -> Result<(
 /// application from creating them at another position.
 pub(super) async fn prepare(route: Route<'_>) -> Result<()> {
     let Route { stream, origin, target } = route;
-    let consumers = durables(origin, stream).await?;
+    let consumers = movable(origin, stream).await?;
     if !consumers.is_empty() && target.level < RESET_LEVEL {
         bail!("{} cannot position consumers: it needs nats-server 2.14", target.domain);
     }
-    for existing in durables(target, stream).await?.iter().filter(|existing| !is_held(existing)) {
+    for existing in movable(target, stream).await?.iter().filter(|existing| !is_held(existing)) {
         if consumers.iter().any(|consumer| consumer.name == existing.name) {
             bail!("a client has created the consumer {} on the mirror: delete it", existing.name);
         }
@@ -79,7 +76,7 @@ pub(super) async fn prepare(route: Route<'_>) -> Result<()> {
 
 /// Deletes the target's held consumers.
 pub(super) async fn discard(route: Route<'_>) -> Result<()> {
-    let consumers = durables(route.target, route.stream).await?;
+    let consumers = movable(route.target, route.stream).await?;
     let delete = async |consumer: &ConsumerInfo| {
         route.target.delete_consumer(route.stream, &consumer.name).await
     };
@@ -153,13 +150,13 @@ async fn position(route: Route<'_>, consumer: &ConsumerInfo, sequence: u64) -> R
 /// A pause of their users' stays, so that it can move with them.
 pub(super) async fn hold(route: Route<'_>, drain: Duration) -> Result<()> {
     let Route { stream, origin, .. } = route;
-    let consumers = durables(origin, stream).await?;
+    let consumers = movable(origin, stream).await?;
     let hold =
         async |consumer: &ConsumerInfo| pause(origin, stream, &consumer.name, &HELD.into()).await;
     for_each(consumers.iter().filter(|consumer| !consumer.paused), hold).await?;
     let deadline = Instant::now() + drain;
     let has_pending = |consumer: &ConsumerInfo| consumer.num_ack_pending > 0;
-    while Instant::now() < deadline && durables(origin, stream).await?.iter().any(has_pending) {
+    while Instant::now() < deadline && movable(origin, stream).await?.iter().any(has_pending) {
         sleep(Duration::from_millis(25)).await;
     }
     Ok(())
@@ -168,7 +165,7 @@ pub(super) async fn hold(route: Route<'_>, drain: Duration) -> Result<()> {
 /// Resumes the origin's held consumers.
 pub(super) async fn release(route: Route<'_>) -> Result<()> {
     let Route { stream, origin, .. } = route;
-    let consumers = durables(origin, stream).await?;
+    let consumers = movable(origin, stream).await?;
     let resume =
         async |consumer: &ConsumerInfo| pause(origin, stream, &consumer.name, &Value::Null).await;
     for_each(consumers.iter().filter(|consumer| is_held(consumer)), resume).await
@@ -177,9 +174,27 @@ pub(super) async fn release(route: Route<'_>) -> Result<()> {
 /// Lets the target's consumers take over from the origin's held ones, and returns their number.
 /// Those of a snapshot have their state already.
 pub(super) async fn hand_over(route: Route<'_>, is_restored: bool) -> Result<usize> {
+    let consumers = movable(route.origin, route.stream).await?;
+    replace(route, &consumers, is_restored).await?;
+    // What is still held was deleted on the origin during the switch.
+    discard(route).await?;
+    Ok(consumers.len())
+}
+
+/// Hands over the consumers that clients have created on the retired origin, and returns their number.
+pub(super) async fn hand_over_late(route: Route<'_>) -> Result<usize> {
+    let mut consumers = movable(route.origin, route.stream).await?;
+    consumers.retain(|consumer| !is_held(consumer));
+    if !consumers.is_empty() {
+        replace(route, &consumers, false).await?;
+    }
+    Ok(consumers.len())
+}
+
+async fn replace(route: Route<'_>, consumers: &[ConsumerInfo], is_restored: bool) -> Result<()> {
     let Route { stream, origin, target } = route;
-    let (consumers, arrived) = (durables(origin, stream).await?, durables(target, stream).await?);
-    for_each(&consumers, async |consumer| {
+    let arrived = movable(target, stream).await?;
+    for_each(consumers, async |consumer| {
         let name = &consumer.name;
         let copy = arrived.iter().find(|copy| copy.name == *name);
         if copy.is_none() {
@@ -187,7 +202,11 @@ pub(super) async fn hand_over(route: Route<'_>, is_restored: bool) -> Result<usi
         }
         if copy.is_none_or(is_held) {
             if copy.is_none() || !is_restored {
-                position(route, consumer, final_position(route, name).await?).await?;
+                match unless(Refusal::NO_CONSUMER, final_position(route, name).await)? {
+                    Some(sequence) => position(route, consumer, sequence).await?,
+                    // Its client has just ended it.
+                    None => return target.delete_consumer(stream, name).await,
+                }
             }
             let until = if is_held(consumer) {
                 &Value::Null
@@ -196,7 +215,7 @@ pub(super) async fn hand_over(route: Route<'_>, is_restored: bool) -> Result<usi
             };
             pause(target, stream, name, until).await?;
         }
-        if text(&consumer.config, "deliver_subject").is_empty() {
+        if consumer.is_pull() {
             // A deletion would end its clients' pulls with an error that they do not recover from.
             pause(origin, stream, name, &HELD.into()).await
         } else {
@@ -204,8 +223,14 @@ pub(super) async fn hand_over(route: Route<'_>, is_restored: bool) -> Result<usi
             origin.delete_consumer(stream, name).await
         }
     })
-    .await?;
-    // What is still held was deleted on the origin during the switch.
-    discard(route).await?;
-    Ok(consumers.len())
+    .await
+}
+
+/// Deletes the origin's ordered consumers. While they send heartbeats, their clients notice nothing.
+pub(super) async fn end_ordered(route: Route<'_>) -> Result<()> {
+    let consumers = route.origin.consumers(route.stream).await?;
+    let delete = async |consumer: &ConsumerInfo| {
+        route.origin.delete_consumer(route.stream, &consumer.name).await
+    };
+    for_each(consumers.iter().filter(|consumer| consumer.is_ordered()), delete).await
 }

@@ -4,12 +4,12 @@ use std::ops::Range;
 
 use anyhow::{Context, Result, ensure};
 use futures_util::StreamExt;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::{Instant, timeout};
 
-use super::info::{ConsumerInfo, Refusal, StreamInfo, StreamState};
+use super::info::{ConsumerInfo, StreamInfo, StreamState};
 use super::progress::Progress;
-use super::side::{PATIENCE, Side, unless};
+use super::side::{PATIENCE, Side};
 
 /// The number of deleted sequences that a response can list well within the usual `max_payload`.
 const MAX_LISTED: u64 = 20_000;
@@ -106,9 +106,10 @@ fn listed(state: &mut StreamState) -> Option<Sequences> {
 
 /// Finds the sequences by reading the headers of all messages.
 async fn scan(side: &Side, stream: &str, state: &StreamState) -> Result<Sequences> {
+    // The stream's `consumer_limits` must not supply a `max_ack_pending`, which needs acks.
     let config = json!({
         "deliver_policy": "all", "ack_policy": "none", "headers_only": true, "mem_storage": true,
-        "inactive_threshold": PATIENCE.as_nanos() as u64,
+        "max_ack_pending": -1,
     });
     let request = json!({ "stream_name": stream, "config": config });
     let consumer: ConsumerInfo = side.call(&format!("CONSUMER.CREATE.{stream}"), &request).await?;
@@ -155,10 +156,7 @@ async fn is_complete(
     if seen >= last || !has_run_dry {
         return Ok(seen >= last);
     }
-    let request = json!({ "seq": seen + 1, "next_by_subj": ">" });
-    let found = side.call::<Value>(&format!("STREAM.MSG.GET.{stream}"), &request).await;
-    let found = unless(Refusal::NO_MESSAGE, found)?;
-    Ok(found.is_none_or(|found| found["message"]["seq"].as_u64() > Some(last)))
+    Ok(side.message_from(stream, seen + 1).await?.is_none_or(|next| next.seq > last))
 }
 
 /// The stream's and the consumer's sequence in an ack subject, with or without a domain.

@@ -18,6 +18,11 @@ pub(super) fn text<'a>(config: &'a Config, key: &str) -> &'a str {
     field(config, key).as_str().unwrap_or_default()
 }
 
+/// A limit in a configuration, if it is set.
+pub(super) fn limit(config: &Config, key: &str) -> Option<u64> {
+    field(config, key).as_u64().filter(|limit| *limit > 0)
+}
+
 /// A stream's subjects.
 pub(super) fn subjects(config: &Config) -> impl Iterator<Item = &str> {
     field(config, "subjects").as_array().into_iter().flatten().filter_map(Value::as_str)
@@ -33,6 +38,9 @@ pub(super) fn origins(config: &Config) -> impl Iterator<Item = &Config> {
 pub(super) struct StreamInfo {
     pub(super) config: Config,
     pub(super) created: String,
+    /// The server's time.
+    #[serde(default)]
+    pub(super) ts: String,
     pub(super) state: StreamState,
     pub(super) mirror: Option<LinkInfo>,
     #[serde(default)]
@@ -50,11 +58,6 @@ impl StreamInfo {
 
     pub(super) fn is_sealed(&self) -> bool {
         field(&self.config, "sealed") == true
-    }
-
-    /// Whether it is a key-value bucket or an object store.
-    pub(super) fn is_bucket(&self) -> bool {
-        self.name().starts_with("KV_") || self.name().starts_with("OBJ_")
     }
 
     /// Whether it mirrors or sources a stream of its own domain.
@@ -94,8 +97,35 @@ pub(super) struct ConsumerInfo {
     pub(super) ack_floor: Position,
     pub(super) num_ack_pending: u64,
     pub(super) num_pending: u64,
+    pub(super) num_waiting: u64,
     #[serde(default)]
     pub(super) paused: bool,
+}
+
+impl ConsumerInfo {
+    /// Whether it serves a mirror or source.
+    pub(super) fn serves_link(&self) -> bool {
+        self.name.starts_with("JS_MIRROR_") || self.name.starts_with("JS_SRC_")
+    }
+
+    /// Whether it has the options of an ordered consumer or a watch. Its client knows the position,
+    /// and replaces it when it is gone.
+    pub(super) fn is_ordered(&self) -> bool {
+        text(&self.config, "durable_name").is_empty()
+            && text(&self.config, "ack_policy") == "none"
+            && field(&self.config, "mem_storage") == true
+            && !self.serves_link()
+    }
+
+    pub(super) fn is_pull(&self) -> bool {
+        text(&self.config, "deliver_subject").is_empty()
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct StoredMessage {
+    pub(super) seq: u64,
+    pub(super) time: String,
 }
 
 #[derive(Deserialize)]

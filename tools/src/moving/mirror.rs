@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::config::{self, CREATED};
-use super::info::StreamInfo;
+use super::info::{StreamInfo, text};
 use super::progress::Progress;
 use super::{Route, reconcile};
 
@@ -28,9 +28,25 @@ pub(super) async fn start(route: Route<'_>, origin: &StreamInfo) -> Result<()> {
         if is_mirror_of(&copy, origin) {
             return route.target.update(&config).await;
         }
-        route.target.delete_stream(route.stream).await?;
+        delete(route).await?;
     }
     route.target.order(&format!("STREAM.CREATE.{}", route.stream), &json!(config)).await
+}
+
+/// Deletes the target's copy, and the consumer for which an interest stream would keep every message.
+pub(super) async fn delete(route: Route<'_>) -> Result<()> {
+    route.target.delete_stream(route.stream).await?;
+    let origin = route.origin.stream(route.stream).await?;
+    if text(&origin.config, "retention") != "interest" {
+        return Ok(());
+    }
+    let prefix = config::deliver_prefix(route) + ".";
+    for consumer in route.origin.consumers(route.stream).await? {
+        if text(&consumer.config, "deliver_subject").starts_with(&prefix) {
+            route.origin.delete_consumer(route.stream, &consumer.name).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether a copy mirrors this very stream, and not an earlier one of its name.
@@ -41,7 +57,7 @@ pub(super) fn is_mirror_of(copy: &StreamInfo, origin: &StreamInfo) -> bool {
 /// Waits until the lag is small and the mirror has the origin's messages. Returns the sequence reached.
 pub(super) async fn catch_up(route: Route<'_>) -> Result<u64> {
     follow(route).await?;
-    reconcile::check_missing(route, &reconcile::trim(route).await?.missing).await?;
+    reconcile::check_missing(route, reconcile::trim(route).await?.missing).await?;
     follow(route).await
 }
 

@@ -2,10 +2,12 @@
 //!
 //! `mirror.rs` keeps a copy of a stream up to date, `pause.rs` hands the subjects over to it,
 //! `consumers.rs` lets the consumers follow, and `switch.rs` orders these steps. `snapshot.rs` copies
-//! what cannot be mirrored. The only state is in the streams: `stage.rs` reads it, so every command
-//! can be killed and repeated. The way back is the same move with the sides exchanged.
+//! what cannot be mirrored, and `retired.rs` clears what is left. The only state is in the streams:
+//! `stage.rs` reads it, so every command can be killed and repeated. The way back is the same move
+//! with the sides exchanged.
 
 mod config;
+mod connection;
 mod consumers;
 mod holdings;
 mod info;
@@ -15,7 +17,9 @@ mod obstacles;
 mod pause;
 mod progress;
 mod reconcile;
+mod retired;
 mod side;
+mod signals;
 mod snapshot;
 mod sources;
 mod stage;
@@ -73,6 +77,9 @@ impl Move {
             }
         };
         let client = access.connect("jetwake move", on_event).await?;
+        // Only the old servers show their limits and their mappings.
+        let is_on_new = client.server_info().domain.as_ref() == Some(&to);
+        ensure!(!is_on_new, "this is a server of {to}: connect to a server of {from}");
         Ok(Self {
             from: Side::find(client.clone(), from).await?,
             to: Side::find(client, to).await?,
@@ -85,19 +92,39 @@ impl Move {
 
     /// Prints where each stream is.
     pub(crate) async fn status(&self) -> Result<()> {
+        connection::warn_of_permissions(&self.to).await;
         status::print(&self.from, &self.to).await
     }
 
     /// Prints the subject mappings that let the old side's clients reach the streams that have moved.
     pub(crate) async fn mappings(&self) -> Result<()> {
-        let (old, new) = (self.from.streams().await?, self.to.streams().await?);
-        mappings::between(&old, &new, &self.to.domain).into_iter().for_each(say);
+        mappings::print(&self.from, &self.to).await
+    }
+
+    /// Checks that the mappings are in effect, and sends the clients of all retired copies on.
+    pub(crate) async fn sweep(&self) -> Result<()> {
+        let new = self.to.streams().await?;
+        let mut failed = Vec::new();
+        for old in self.from.streams().await? {
+            let Some(new) = new.iter().find(|new| new.name() == old.name()) else { continue };
+            let swept = match stage::of(self.route(old.name()), Some(&old), Some(new)) {
+                Ok((current, Stage::Switched)) => retired::sweep(current).await,
+                other => other.map(drop),
+            };
+            if let Err(error) = swept {
+                warn(format!("{}: {error:#}", old.name()));
+                failed.push(old.name().to_owned());
+            }
+        }
+        ensure!(failed.is_empty(), "not swept: {}", failed.join(", "));
         Ok(())
     }
 
     /// Mirrors these streams, or else all, and waits until the mirrors have caught up. A stream that
     /// fails does not hold up the others.
     pub(crate) async fn mirror(&self, mut streams: Vec<String>) -> Result<()> {
+        connection::warn_of_permissions(&self.to).await;
+        connection::check_payload(&self.to).await?;
         if streams.is_empty() {
             streams.extend(self.from.streams().await?.iter().map(|info| info.name().to_owned()));
         }
@@ -114,6 +141,7 @@ impl Move {
 
     /// Lets the new side serve a stream.
     pub(crate) async fn switch(&self, stream: &str, options: SwitchOptions) -> Result<()> {
+        connection::warn_of_permissions(&self.to).await;
         switch::bring(self.route(stream), options).await.context(stream.to_owned())
     }
 
@@ -123,8 +151,8 @@ impl Move {
     }
 
     /// Deletes a stream's retired copy, on whichever side it is.
-    pub(crate) async fn finish(&self, stream: &str) -> Result<()> {
-        finish_one(self.route(stream)).await.context(stream.to_owned())
+    pub(crate) async fn finish(&self, stream: &str, may_end_pulls: bool) -> Result<()> {
+        finish_one(self.route(stream), may_end_pulls).await.context(stream.to_owned())
     }
 }
 
@@ -147,7 +175,7 @@ async fn mirror_one(route: Route<'_>) -> Result<()> {
         return Ok(());
     }
     if stage == Stage::Switched {
-        switch::delete_retired(current).await?;
+        retired::delete(current, false).await?;
     }
     mirror::start(route, &origin).await?;
     let last = mirror::catch_up(route).await?;
@@ -155,11 +183,11 @@ async fn mirror_one(route: Route<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn finish_one(route: Route<'_>) -> Result<()> {
+async fn finish_one(route: Route<'_>, may_end_pulls: bool) -> Result<()> {
     let (current, stage) = stage::read(route).await?;
     let is_moved = current.origin.domain == route.target.domain;
     match stage {
-        Stage::Switched => switch::delete_retired(current).await,
+        Stage::Switched => retired::delete(current, may_end_pulls).await,
         Stage::Settled if is_moved => {
             say(format!("{}: has no retired copy", route.stream));
             Ok(())

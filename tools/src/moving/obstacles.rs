@@ -3,17 +3,18 @@
 use anyhow::{Result, bail, ensure};
 use jetwake::subject::collide;
 
-use super::Route;
 use super::config::{PARKED, TO, own};
 use super::info::{Config, StreamInfo, field, origins, subjects, text};
 use super::side::Side;
 use super::stage::{self, Stage};
+use super::{Route, mappings};
 
 /// Checks a stream's own options.
 pub(super) fn check_config(config: &Config) -> Result<()> {
     ensure!(field(config, "sealed") != true, "it is sealed, so back it up and restore it");
     ensure!(field(config, "allow_msg_counter") != true, "a mirror cannot become a counter stream");
     ensure!(field(config, "allow_msg_schedules") != true, "its schedules would fire on both sides");
+    mappings::check(config)?;
     let reserved =
         [format!("{PARKED}.>"), "$JS.API.>".into(), "$JS.*.API.>".into(), "_INBOX.>".into()];
     for subject in subjects(config) {
@@ -54,9 +55,13 @@ pub(super) async fn check_stream(route: Route<'_>, stream: &StreamInfo) -> Resul
         }
     }
     if text(&config, "retention") != "limits" {
-        // What such a stream keeps for its readers is in consumers that cannot move.
+        // What such a stream keeps for its readers and ordered consumers is in consumers that cannot move.
         if let Some(reader) = readers(route.origin, route.stream).await?.first() {
             bail!("it is a work queue or interest stream that {reader} copies");
+        }
+        let consumers = route.origin.consumers(route.stream).await?;
+        if let Some(ordered) = consumers.iter().find(|consumer| consumer.is_ordered()) {
+            bail!("it keeps messages for the ordered consumer {}: end that first", ordered.name);
         }
     }
     Ok(())

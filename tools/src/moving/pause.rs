@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use async_nats::{HeaderMap, Request};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::config::{self, FROM};
 use super::info::{Config, Refusal, StreamInfo};
 use super::side::{PATIENCE, is_transient};
+use super::signals::Signals;
 use super::{Route, SwitchOptions, consumers, mirror, reconcile, snapshot, sources};
 
 /// The time between two looks at a stream that is about to change.
@@ -30,16 +30,11 @@ pub(super) async fn run(route: Route<'_>, options: SwitchOptions) -> Result<Hand
     let own = config::own(&origin)?;
     let mut promoted = config::promoted(&own);
     sources::continue_after_origin(route, &mut promoted).await?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
+    let signals = Signals::catch()?;
     let start = Instant::now();
     let copied = async {
         route.origin.update(&config::retired(route, &own, &promoted, options.copy)).await?;
-        tokio::select! {
-            copied = copy_rest(route, options) => copied,
-            _ = interrupt.recv() => bail!("interrupted"),
-            _ = terminate.recv() => bail!("terminated"),
-        }
+        signals.watch(copy_rest(route, options)).await
     };
     let last = match copied.await {
         Ok(last) => last,
@@ -83,6 +78,8 @@ pub(super) async fn restore_origin(route: Route<'_>, own: &Config) -> Result<()>
 /// Brings the copy to the end of the retired origin, and returns the last sequence.
 async fn copy_rest(route: Route<'_>, options: SwitchOptions) -> Result<u64> {
     if options.copy {
+        // Only now, because a backlog that grew meanwhile could displace older messages.
+        consumers::hold(route, options.drain).await?;
         let origin = await_last_publish(route).await?;
         snapshot::copy(route, &origin).await?;
         return settle(route).await;

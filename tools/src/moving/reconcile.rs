@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use async_nats::Request;
 use futures_util::future::try_join_all;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::holdings::{self, Sequences};
-use super::info::{Refusal, StreamInfo, field};
+use super::info::{Refusal, StreamInfo, field, limit};
 use super::progress::Progress;
 use super::side::PATIENCE;
 use super::{Route, config};
@@ -25,8 +25,6 @@ pub(super) struct Comparison {
     pub(super) missing: Sequences,
     /// The number of the origin's messages that the copy has yet to reach.
     pub(super) ahead: u64,
-    /// The copy's first message.
-    pub(super) first: Option<u64>,
 }
 
 /// Deletes from the copy what the origin has removed.
@@ -45,7 +43,6 @@ pub(super) async fn trim(route: Route<'_>) -> Result<Comparison> {
     Ok(Comparison {
         missing: origin.held.within(0..end).without(&copy.held),
         ahead: origin.held.within(end..u64::MAX).count(),
-        first: copy.held.first(),
     })
 }
 
@@ -79,19 +76,43 @@ async fn delete_one(route: Route<'_>, sequence: u64) -> Result<()> {
     }
 }
 
-/// Fails if the origin goes on holding messages that the copy lacks.
-pub(super) async fn check_missing(route: Route<'_>, missing: &Sequences) -> Result<()> {
-    if missing.count() == 0 {
-        return Ok(());
+/// Fails if the origin goes on holding messages that the copy lacks, and that have not expired.
+pub(super) async fn check_missing(route: Route<'_>, mut missing: Sequences) -> Result<()> {
+    let deadline = Instant::now() + SKEW;
+    let mut has_waited = false;
+    while let Some((first, last)) = missing.first().zip(missing.last()) {
+        if has_expired(route, last).await? {
+            break;
+        }
+        ensure!(
+            !has_waited,
+            "the copy lacks {} of its messages, from sequence {first} on: undo, and then mirror it \
+             again or pass --copy",
+            missing.count()
+        );
+        sleep(Duration::from_millis(20)).await;
+        has_waited = Instant::now() > deadline;
+        let removed = missing.without(&holdings::read(route.origin, route.stream).await?.held);
+        missing = missing.without(&removed);
     }
-    sleep(SKEW).await;
-    let expired = missing.without(&holdings::read(route.origin, route.stream).await?.held);
-    let lost = missing.without(&expired);
-    let Some(first) = lost.first() else { return Ok(()) };
-    bail!(
-        "the copy lacks {} of its messages, from sequence {first} on: undo, and mirror it again",
-        lost.count()
-    )
+    Ok(())
+}
+
+/// Whether the origin's messages through a sequence are older than `max_age`, by its own clock.
+/// It removes them in batches, and waiting for that would prolong the pause.
+async fn has_expired(route: Route<'_>, sequence: u64) -> Result<bool> {
+    let origin = route.origin.stream(route.stream).await?;
+    let Some(max_age) = limit(&origin.config, "max_age") else { return Ok(false) };
+    if field(&origin.config, "allow_msg_ttl") == true {
+        // A message may be exempt from `max_age`.
+        return Ok(false);
+    }
+    let Some(message) = route.origin.message_from(route.stream, sequence).await? else {
+        return Ok(false);
+    };
+    let [stored, now] = [&message.time, &origin.ts].map(|time| humantime::parse_rfc3339(time).ok());
+    let age = stored.zip(now).and_then(|(stored, now)| now.duration_since(stored).ok());
+    Ok(age >= Some(Duration::from_nanos(max_age)))
 }
 
 /// Makes the copy equal to an origin that stores nothing more. The copy must have reached its last message.
@@ -111,25 +132,21 @@ pub(super) async fn settle(
         ours.last_seq,
         theirs.last_seq
     );
-    if (ours.first_seq, ours.messages) == (theirs.first_seq, theirs.messages) {
+    let has_same_size = (ours.first_seq, ours.messages) == (theirs.first_seq, theirs.messages);
+    // Under this limit, a deleted message that the copy still has can displace an older one.
+    let may_differ_within = limit(&origin.config, "max_msgs_per_subject") > Some(1)
+        && field(&origin.config, "deny_delete") != true;
+    if has_same_size && !may_differ_within {
         return Ok(());
     }
-    let Comparison { mut missing, first, .. } = trim(route).await?;
-    if field(&origin.config, "max_age").as_u64() > Some(0) {
-        // The oldest messages expire all the time, and waiting for that would prolong the pause.
-        missing = missing.within(first.unwrap_or_default()..u64::MAX);
-    }
-    check_missing(route, &missing).await
+    check_missing(route, trim(route).await?.missing).await
 }
 
 /// Raises the copy's last sequence over messages that the origin removed before they were copied.
 /// No request does that in a stream with messages, so this stores fillers and purges them.
 async fn pad(route: Route<'_>, origin: &StreamInfo) -> Result<()> {
     let (Route { stream, target, .. }, last) = (route, origin.state.last_seq);
-    let mut parked = config::parked(route, origin)?;
-    parked.remove("max_msgs");
-    parked.remove("discard_new_per_subject");
-    target.update(&parked).await?;
+    target.update(&config::padded(route, origin)?).await?;
     let purge = format!("STREAM.PURGE.{stream}");
     let state = target.stream(stream).await?.state;
     if state.messages == 0 {

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::info::{Config, ConsumerInfo, Refusal, StreamInfo, text};
+use super::info::{Config, ConsumerInfo, Refusal, StoredMessage, StreamInfo, text};
 
 /// The timeout of one request.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,7 +51,7 @@ impl Side {
         let timeout = request.timeout.unwrap_or(Some(TIMEOUT));
         let reply = self.client.send_request(subject, request.timeout(timeout)).await;
         // The client's error repeats its source in its own text.
-        parse(&reply.map_err(|error| anyhow!("{error}"))?.payload)
+        parse(&reply.map_err(|error| anyhow!("{}", error.kind()))?.payload)
     }
 
     /// Calls the API, and repeats the request while nobody can serve it. So it must be idempotent.
@@ -97,6 +97,18 @@ impl Side {
         unless(Refusal::NO_STREAM, deleted).map(drop)
     }
 
+    /// A stream's first message at or after a sequence.
+    pub(super) async fn message_from(
+        &self,
+        stream: &str,
+        sequence: u64,
+    ) -> Result<Option<StoredMessage>> {
+        let request = json!({ "seq": sequence, "next_by_subj": ">" });
+        let found = self.call::<Value>(&format!("STREAM.MSG.GET.{stream}"), &request).await;
+        let Some(mut found) = unless(Refusal::NO_MESSAGE, found)? else { return Ok(None) };
+        Ok(serde_json::from_value(found["message"].take())?)
+    }
+
     pub(super) async fn consumer(&self, stream: &str, name: &str) -> Result<ConsumerInfo> {
         self.call(&format!("CONSUMER.INFO.{stream}.{name}"), &Value::Null).await
     }
@@ -107,27 +119,58 @@ impl Side {
     }
 
     pub(super) async fn streams(&self) -> Result<Vec<StreamInfo>> {
+        self.whole_list("STREAM.LIST", "streams").await
+    }
+
+    /// The streams, of which some may not respond.
+    pub(super) async fn survey(&self) -> Result<List<StreamInfo>> {
         self.list("STREAM.LIST", "streams").await
     }
 
     pub(super) async fn consumers(&self, stream: &str) -> Result<Vec<ConsumerInfo>> {
-        self.list(&format!("CONSUMER.LIST.{stream}"), "consumers").await
+        self.whole_list(&format!("CONSUMER.LIST.{stream}"), "consumers").await
     }
 
-    async fn list<T: DeserializeOwned>(&self, operation: &str, key: &str) -> Result<Vec<T>> {
-        let mut all = Vec::new();
+    async fn whole_list<T: DeserializeOwned>(&self, operation: &str, key: &str) -> Result<Vec<T>> {
+        let deadline = Instant::now() + PATIENCE;
         loop {
-            let mut page: Config = self.call(operation, &json!({ "offset": all.len() })).await?;
-            let items: Option<Vec<T>> =
-                serde_json::from_value(page.remove(key).unwrap_or_default())?;
-            let items = items.unwrap_or_default();
-            let is_empty = items.is_empty();
-            all.extend(items);
-            if is_empty || page.get("total").and_then(Value::as_u64) <= Some(all.len() as u64) {
-                return Ok(all);
+            let List { items, silent } = self.list(operation, key).await?;
+            if silent.is_empty() {
+                return Ok(items);
             }
+            let (domain, silent) = (&self.domain, silent.join(", "));
+            ensure!(
+                Instant::now() < deadline,
+                "{operation} on {domain}: no response from {silent}"
+            );
+            sleep(RETRY).await;
         }
     }
+
+    async fn list<T: DeserializeOwned>(&self, operation: &str, key: &str) -> Result<List<T>> {
+        let (mut all, mut offset) = (List { items: Vec::new(), silent: Vec::new() }, 0);
+        loop {
+            let mut page: Config = self.call(operation, &json!({ "offset": offset })).await?;
+            all.items.extend(take_array(&mut page, key)?);
+            all.silent.extend(take_array(&mut page, "missing")?);
+            let count = (all.items.len() + all.silent.len()) as u64;
+            if count == offset || page.get("total").and_then(Value::as_u64) <= Some(count) {
+                return Ok(all);
+            }
+            offset = count;
+        }
+    }
+}
+
+pub(super) struct List<T> {
+    pub(super) items: Vec<T>,
+    /// The names of those whose groups have not responded.
+    pub(super) silent: Vec<String>,
+}
+
+fn take_array<T: DeserializeOwned>(page: &mut Config, key: &str) -> Result<Vec<T>> {
+    let items: Option<Vec<T>> = serde_json::from_value(page.remove(key).unwrap_or_default())?;
+    Ok(items.unwrap_or_default())
 }
 
 /// Turns the refusal with this code into `None`.
@@ -158,12 +201,10 @@ fn parse(payload: &[u8]) -> Result<Value> {
     }
 }
 
-/// Refuses what a group without a leader has reported, or a list that lacks such a group.
+/// Refuses what a group without a leader has reported.
 fn from_leader(response: Value) -> Result<Value> {
     let cluster = &response["cluster"];
     let is_replicated = cluster["replicas"].as_array().is_some_and(|replicas| !replicas.is_empty());
     ensure!(!is_replicated || cluster["leader"].is_string(), "it has no leader");
-    let missing = &response["missing"];
-    ensure!(missing.as_array().is_none_or(Vec::is_empty), "these do not respond: {missing}");
     Ok(response)
 }

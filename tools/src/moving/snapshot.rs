@@ -13,8 +13,8 @@ use super::progress::Progress;
 use super::side::PATIENCE;
 use super::{Route, config};
 
-/// The time that the target may take to store a chunk, or to complete the stream.
-const RESTORE_TIMEOUT: Duration = Duration::from_secs(120);
+/// The bytes that the target must unpack in a second, when it completes the stream.
+const UNPACK_RATE: u64 = 5_000_000;
 /// The status of the message that ends a complete snapshot.
 const COMPLETE: u16 = 204;
 
@@ -38,7 +38,10 @@ pub(super) async fn copy(route: Route<'_>, origin: &StreamInfo) -> Result<()> {
         }
         let is_end = chunk.payload.is_empty();
         copied += chunk.payload.len() as u64;
-        let request = Request::new().payload(chunk.payload).timeout(Some(RESTORE_TIMEOUT));
+        // The publishers wait, so a target that has gone must be noticed soon.
+        let unpacking = if is_end { origin.state.bytes / UNPACK_RATE } else { 0 };
+        let patience = PATIENCE + Duration::from_secs(unpacking);
+        let request = Request::new().payload(chunk.payload).timeout(Some(patience));
         let stored = target.request(upload.to_owned(), request).await;
         stored.with_context(|| format!("the restore on {}", target.domain))?;
         if is_end {

@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use super::info::StreamInfo;
 use super::progress::say;
-use super::side::Side;
+use super::side::{List, Side};
 use super::stage::{self, Stage};
 use super::{Route, config, obstacles};
 
@@ -16,17 +16,30 @@ pub(super) async fn print(from: &Side, to: &Side) -> Result<()> {
     let width = names.iter().map(|name| name.chars().count()).max().unwrap_or_default();
     for name in names {
         let route = Route { stream: name, origin: from, target: to };
-        let line = describe(route, on_from.get(name), on_to.get(name));
+        let line = match (on_from.get(name), on_to.get(name)) {
+            (Some(None), _) => Ok(silence(from)),
+            (_, Some(None)) => Ok(silence(to)),
+            (old, new) => {
+                describe(route, old.and_then(Option::as_ref), new.and_then(Option::as_ref)).await
+            }
+        };
         say(format!("{name:width$}  {}", line.unwrap_or_else(|error| format!("{error:#}"))));
     }
     Ok(())
 }
 
-async fn by_name(side: &Side) -> Result<BTreeMap<String, StreamInfo>> {
-    Ok(side.streams().await?.into_iter().map(|info| (info.name().to_owned(), info)).collect())
+/// A side's streams, with the info of those that respond.
+async fn by_name(side: &Side) -> Result<BTreeMap<String, Option<StreamInfo>>> {
+    let List { items, silent } = side.survey().await?;
+    let responding = items.into_iter().map(|info| (info.name().to_owned(), Some(info)));
+    Ok(responding.chain(silent.into_iter().map(|name| (name, None))).collect())
 }
 
-fn describe(
+fn silence(side: &Side) -> String {
+    format!("does not respond on {}: if its switch or undo has failed, repeat that", side.domain)
+}
+
+async fn describe(
     route: Route<'_>,
     on_from: Option<&StreamInfo>,
     on_to: Option<&StreamInfo>,
@@ -44,7 +57,11 @@ fn describe(
             }
         }
         (Stage::Mirrored, Some(stream), Some(copy)) => {
-            let lag = stream.state.last_seq.saturating_sub(copy.state.last_seq);
+            // The sequences after the copy's last may all be deleted.
+            let next = copy.state.last_seq.saturating_add(1);
+            let next = current.origin.message_from(route.stream, next).await?;
+            let end = stream.state.last_seq.saturating_add(1);
+            let lag = next.map_or(0, |message| end.saturating_sub(message.seq));
             let error = copy.mirror.as_ref().and_then(|mirror| mirror.error.as_ref());
             let error = error.map(|error| format!(": {error}")).unwrap_or_default();
             format!("on {origin}, mirrored to {target} with a lag of {lag}{error}")

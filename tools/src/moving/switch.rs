@@ -1,12 +1,13 @@
 //! Takes a stream from any stage to the side on which it is wanted.
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 
 use super::config::{self, FROM, RESTORED};
 use super::info::text;
 use super::progress::{say, warn};
+use super::signals::Signals;
 use super::stage::{self, Stage};
-use super::{Route, SwitchOptions, consumers, mirror, obstacles, pause};
+use super::{Route, SwitchOptions, connection, consumers, mirror, obstacles, pause, retired};
 
 /// Lets the route's target serve the stream.
 pub(super) async fn bring(route: Route<'_>, options: SwitchOptions) -> Result<()> {
@@ -27,7 +28,8 @@ pub(super) async fn bring(route: Route<'_>, options: SwitchOptions) -> Result<()
             depart(route, options).await?;
         }
     }
-    complete(route, options).await?;
+    let completed = Signals::catch()?.watch(complete(route, options)).await;
+    completed.context("its consumers have yet to follow: run switch or undo")?;
     conclude(route).await
 }
 
@@ -36,13 +38,13 @@ async fn depart(route: Route<'_>, mut options: SwitchOptions) -> Result<()> {
     let origin = route.origin.stream(route.stream).await?;
     obstacles::check_stream(route, &origin).await?;
     obstacles::check_origins(route, &origin.config).await?;
+    connection::check_payload(route.target).await?;
     if stage::read(route).await?.1 == Stage::Switched {
-        delete_retired(route.reversed()).await?;
+        retired::delete(route.reversed(), false).await?;
     }
     options.copy |= config::why_not_mirrored(&origin).is_some();
     if options.copy {
         delete_copy(route).await?;
-        consumers::hold(route, options.drain).await?;
     } else {
         // An earlier attempt with a snapshot may have been killed.
         consumers::release(route).await?;
@@ -64,16 +66,12 @@ async fn depart(route: Route<'_>, mut options: SwitchOptions) -> Result<()> {
     result
 }
 
-/// After a failed switch, leaves no consumer held while the origin serves the stream.
+/// After a failed switch, leaves no consumer on a copy that is not promoted.
 async fn tidy(route: Route<'_>) -> Result<()> {
-    match stage::read(route).await?.1 {
-        Stage::Settled => consumers::release(route).await,
-        Stage::Mirrored => {
-            consumers::release(route).await?;
-            consumers::discard(route).await
-        }
-        Stage::Paused | Stage::Promoted | Stage::Switched => Ok(()),
+    if stage::read(route).await?.1 == Stage::Mirrored {
+        consumers::discard(route).await?;
     }
+    Ok(())
 }
 
 /// Goes on with a pause in which an earlier command has ended.
@@ -107,40 +105,28 @@ async fn complete(route: Route<'_>, options: SwitchOptions) -> Result<()> {
     let retired = origin.stream(stream).await?;
     let is_restored = retired.metadata(RESTORED).is_some();
     consumers::hold(route, if is_restored { Default::default() } else { options.drain }).await?;
-    match consumers::hand_over(route, is_restored).await? {
-        0 => {}
-        1 => say(format!("{stream}: 1 consumer goes on at {}", target.domain)),
-        count => say(format!("{stream}: {count} consumers go on at {}", target.domain)),
-    }
+    retired::report_consumers(route, consumers::hand_over(route, is_restored).await?);
+    consumers::end_ordered(route).await?;
     if text(&retired.config, "retention") == "interest" {
         let mut config = target.stream(stream).await?.config;
         config.insert("retention".into(), "interest".into());
         target.update(&config).await?;
     }
-    // No update unseals it, so an application that declares its stream cannot give it the subjects again.
-    let mut sealed = retired.config;
-    sealed.insert("sealed".into(), true.into());
-    origin.update(&sealed).await
+    origin.update(&config::sealed(&retired)).await
 }
 
-/// Deletes the retired copy of a bucket, and says what is left to the operator.
+/// Says what is left to the operator.
 async fn conclude(route: Route<'_>) -> Result<()> {
     let Route { stream, origin, target } = route;
     let readers = obstacles::readers(origin, stream).await?;
-    let is_bucket = origin.stream(stream).await?.is_bucket();
-    // A client that opens the bucket there would read old values without an error.
-    if is_bucket && readers.is_empty() {
-        delete_retired(route).await?;
-    } else if is_bucket {
-        warn(format!("{stream}: its retired copy serves stale reads until you finish it"));
-    }
     say(format!("{stream}: is on {}", target.domain));
     for reader in readers {
         say(format!("{stream}: {reader} copies nothing new until it is on {} too", target.domain));
     }
     say(format!(
-        "{stream}: load the output of `jetwake move mappings` now, or give its clients the domain {}",
-        target.domain
+        "{stream}: clients of {} reach it only through mappings or the domain {}: update the \
+         mappings now, and then run sweep",
+        origin.domain, target.domain
     ));
     Ok(())
 }
@@ -166,17 +152,6 @@ async fn delete_copy(route: Route<'_>) -> Result<()> {
             bail!("{} serves it now", route.target.domain)
         }
         // An incomplete restore does not show as a stream, and a deletion ends it.
-        _ => route.target.delete_stream(route.stream).await,
+        _ => mirror::delete(route).await,
     }
-}
-
-/// Deletes the sealed origin of a stream that has been switched.
-pub(super) async fn delete_retired(route: Route<'_>) -> Result<()> {
-    let Route { stream, origin, target } = route;
-    if let Some(reader) = obstacles::readers(origin, stream).await?.first() {
-        bail!("{reader} still reads its retired copy, so move {reader} to {} first", target.domain);
-    }
-    origin.delete_stream(stream).await?;
-    say(format!("{stream}: its retired copy on {} is deleted", origin.domain));
-    Ok(())
 }

@@ -80,6 +80,18 @@ impl Api {
         }
     }
 
+    pub(super) async fn consumer_names(&self, stream: &str) -> Value {
+        self.call(&format!("CONSUMER.NAMES.{stream}"), Value::Null).await["consumers"].take()
+    }
+
+    /// Creates a consumer that is not durable.
+    pub(super) async fn attach(&self, stream: &str, name: &str, mut config: Value) {
+        config["name"] = name.into();
+        config["inactive_threshold"] = 600_000_000_000_u64.into();
+        let request = json!({ "stream_name": stream, "config": config });
+        self.call(&format!("CONSUMER.CREATE.{stream}.{name}"), request).await;
+    }
+
     pub(super) async fn await_count(&self, stream: &str, messages: u64) {
         eventually("the number of messages", async || {
             let state = self.info(stream).await["state"].take();
@@ -101,16 +113,19 @@ pub(super) struct Sides {
 impl Sides {
     /// Starts so many servers on each side. None if there is no Go.
     pub(super) async fn start(size: usize) -> Option<Self> {
+        Self::start_with(size, "").await
+    }
+
+    /// Like [`start`](Self::start), with more settings for the old servers.
+    pub(super) async fn start_with(size: usize, old_settings: &str) -> Option<Self> {
         server_program()?;
         let (mut processes, ports) = (Processes::new(|index| format!("s{index}")), Ports::claim());
         fs::write(processes.path("moved.conf"), "").expect("a file");
         for index in 0..2 * size {
             let file = processes.file(index, "conf");
-            fs::write(&file, settings(&processes, &ports, size, index)).expect("a file");
-            let mut command =
-                Command::new(if index < size { upstream() } else { PROGRAM.as_ref() });
-            command.args((index >= size).then_some("serve"));
-            processes.launch(index, command.arg("-c").arg(file));
+            let more = if index < size { old_settings } else { "" };
+            fs::write(&file, settings(&processes, &ports, size, index) + more).expect("a file");
+            launch(&mut processes, size, index);
         }
         let connect = async || async_nats::connect(ports.address(0)).await;
         let client = eventually("a connection", connect).await;
@@ -154,6 +169,10 @@ impl Sides {
         self.command(words).run_async().await
     }
 
+    pub(super) fn new_address(&self) -> String {
+        self.ports.address(self.size)
+    }
+
     /// Lets the old servers load the mappings that the command prints.
     pub(super) async fn forward(&self) {
         let mappings = self.run("mappings").await.succeeds();
@@ -167,9 +186,26 @@ impl Sides {
         }
     }
 
+    /// Kills the first new server, and starts it again.
+    pub(super) async fn restart_new(&mut self) {
+        self.processes.kill(self.size);
+        launch(&mut self.processes, self.size, self.size);
+        eventually("the new side", async || self.new.ask("STREAM.NAMES", Value::Null).await).await;
+    }
+
+    pub(super) fn kill_old(&mut self, index: usize) {
+        self.processes.kill(index);
+    }
+
     pub(super) fn signal_new(&self, signal: Signal) {
         (self.size..2 * self.size).for_each(|index| self.processes.process(index).signal(signal));
     }
+}
+
+fn launch(processes: &mut Processes, size: usize, index: usize) {
+    let mut command = Command::new(if index < size { upstream() } else { PROGRAM.as_ref() });
+    command.args((index >= size).then_some("serve"));
+    processes.launch(index, command.arg("-c").arg(processes.file(index, "conf")));
 }
 
 /// Each server has a port for clients and one for routes, and the old ones a third for leaves.
@@ -190,7 +226,9 @@ fn settings(processes: &Processes, ports: &Ports, size: usize, index: usize) -> 
         );
     }
     if is_old {
-        text + &format!("leafnodes {{ listen: {:?} }}\ninclude moved.conf\n", leaf(index))
+        text += &format!("server_tags: [s{index}]\n");
+        text += "mappings {\n  legacy: orders.new\n  include moved.conf\n}\n";
+        text + &format!("leafnodes {{ listen: {:?} }}\n", leaf(index))
     } else {
         let url = format!("nats://{}", leaf(index - size));
         text + &format!("leafnodes {{ remotes: [{{ url: {url:?} }}] }}\n")

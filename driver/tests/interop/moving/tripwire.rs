@@ -2,6 +2,7 @@
 
 use std::process::Stdio;
 
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::{Child, Command};
@@ -10,7 +11,7 @@ use super::sides::Sides;
 
 /// A command whose next request is held back.
 pub(super) struct Stopped {
-    pub(super) child: Child,
+    child: Child,
     held: Vec<u8>,
     command: TcpStream,
     server: TcpStream,
@@ -45,6 +46,11 @@ impl Stopped {
                 }
             }
         }
+    }
+
+    pub(super) fn interrupt(&self) {
+        let process = self.child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
+        kill_process(process.expect("it runs"), Signal::INT).expect("a signal");
     }
 
     pub(super) async fn kill(mut self) {
