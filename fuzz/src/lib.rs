@@ -19,6 +19,8 @@ pub mod format_2;
 #[cfg(feature = "driver")]
 pub mod frames;
 #[cfg(feature = "driver")]
+pub mod leaves;
+#[cfg(feature = "driver")]
 pub mod listener;
 #[cfg(feature = "driver")]
 pub mod nats;

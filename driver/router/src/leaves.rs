@@ -9,13 +9,16 @@
 //! * No message returns to the cluster from which it came.
 //! * A queue group's message crosses only if the group has no member in this cluster.
 
+mod accepting;
 mod announce;
 mod border;
+mod dialling;
 mod egress;
 mod handshake;
 mod ingress;
 mod interest;
 mod protocol;
+mod refusals;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -26,11 +29,12 @@ use bytes::Bytes;
 use jetwake::Time;
 use jetwake::sorted::{SortedMap, SortedSet};
 
+pub(crate) use self::accepting::{admit, write_info};
 pub(crate) use self::announce::{follow, refresh};
 use self::border::Border;
+pub use self::dialling::{Greeting, Remote};
 pub(crate) use self::egress::{Provenance, answer, may_take, send};
-pub use self::handshake::{Greeting, Remote};
-pub(crate) use self::handshake::{admit, forget, write_info};
+pub(crate) use self::handshake::forget;
 pub(crate) use self::interest::{
     ClusterId, Interest, Side, remove_orphan, set as set_interest, tell_route,
 };
@@ -38,9 +42,9 @@ use self::protocol::Operation;
 use crate::accounts::Space;
 use crate::client::Door;
 use crate::mappings::Mapped;
-use crate::protocol::{MALFORMED, Parsed, Violation};
+use crate::protocol::{MALFORMED, Message, Parsed, Violation};
 use crate::publish::API;
-use crate::{Client, Connection, ConnectionId, Router, User, seats};
+use crate::{Client, Connection, ConnectionId, Limits, Router, User, seats};
 
 /// The time without a completed write after which a leaf no longer slows the publishers. Their pauses
 /// could not save a link that is slower.
@@ -48,6 +52,8 @@ const MAX_WRITE: Duration = Duration::from_millis(250);
 /// The memory of an interest, and of an announcement, beside their subjects.
 pub(crate) const INTEREST_BYTES: usize = 64;
 const ANNOUNCEMENT_BYTES: usize = 128;
+/// The most by which a message may exceed `max_payload`, so that it still fits a route.
+const MAX_EXCESS: usize = 8 << 20;
 
 /// A server's settings for its leaf connections, in both directions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -126,8 +132,10 @@ pub struct Leaf {
     origin: ClusterId,
     /// Whether the other side reports its part of a trace, and does not deliver a dry run.
     has_traces: bool,
-    /// The other side's limit, if it has told that.
-    max_payload: Option<usize>,
+    /// Whether the other side is a jetwake server.
+    is_jetwake: bool,
+    /// The size of the largest message that the other side takes, if it has told that.
+    max_message: Option<usize>,
     /// The subjects that the other side has asked not to get.
     unwanted: Vec<String>,
     border: Border,
@@ -231,10 +239,10 @@ pub(crate) fn shares_api(router: &Router, space: Space) -> bool {
     router.identity.leaves.default_domains.get(name).is_some_and(String::is_empty)
 }
 
-/// Gives an API request its account's default domain, if that has one.
+/// Gives an API request or a write to a bucket its account's default domain, if that has one.
 #[inline]
 pub(crate) fn with_default_domain(router: &Router, space: Space, subject: &[u8]) -> Option<Mapped> {
-    let request = subject.strip_prefix(API)?;
+    let request = subject.strip_prefix(API).or(border::is_of_bucket(subject).then_some(subject))?;
     let domain = router.identity.leaves.default_domains.get(router.accounts.public_name(space))?;
     let is_served = router.identity.jetstream && router.accounts.has_jetstream(space);
     (!domain.is_empty() && !is_served)
@@ -287,7 +295,7 @@ impl Leafnodes<'_> {
     ) -> ConnectionId {
         let door = Door::Leaf { is_websocket: remote.is_websocket, is_dialled: true };
         let id = self.0.add_client(now, address, String::new(), door);
-        handshake::dial(self.0, id, greeting, remote, user);
+        dialling::dial(self.0, id, greeting, remote, user);
         id
     }
 
@@ -296,11 +304,27 @@ impl Leafnodes<'_> {
         std::mem::take(&mut self.0.leaves.notices)
     }
 
+    /// Sends a request to a queue group of each nats-server that is the system account's hub, although the
+    /// group has members here. Returns the number of that account's hubs, of either kind.
+    pub fn ask_nats_hubs(self, subject: &str, queue: &str, reply: &str, payload: &[u8]) -> usize {
+        let (subject, reply) = (subject.as_bytes(), reply.as_bytes());
+        egress::ask_nats_hubs(self.0, Message { subject, reply, header: b"", payload }, queue)
+    }
+
     /// Replaces the limits on the leaf connections of accounts in the whole cluster. The newest
     /// connections beyond a limit are closed.
     pub fn limit<'a>(self, limits: impl IntoIterator<Item = (&'a str, usize)>) {
         seats::set_limits(self.0, seats::Guest::Leaf, limits);
     }
+}
+
+/// The size of the largest message that this server takes on a leaf connection. JetStream's responses and
+/// copies can exceed `max_payload`, so the server's limit counts twice. An account's or user's holds exactly.
+fn max_message(router: &Router, id: ConnectionId) -> usize {
+    let of_server = router.limits.max_payload;
+    let user = router.connections[id.0].client().and_then(Client::user);
+    let own = user.and_then(|user| user.max_payload).filter(|own| *own < of_server);
+    own.unwrap_or(of_server + of_server.min(MAX_EXCESS))
 }
 
 /// Handles the next operation of a leaf connection.
@@ -316,7 +340,8 @@ pub(crate) fn handle_operation(
         (false, true) => protocol::Stage::Dialling,
         (false, false) => protocol::Stage::Accepting,
     };
-    let (operation, length) = match protocol::parse(input, &client.limits(&router.limits), stage)? {
+    let limits = Limits { max_payload: max_message(router, id), ..router.limits.clone() };
+    let (operation, length) = match protocol::parse(input, &limits, stage)? {
         Parsed::Complete(operation, length) => (operation, length),
         Parsed::Needs(length) => return Ok(Parsed::Needs(length)),
     };
@@ -325,19 +350,12 @@ pub(crate) fn handle_operation(
         Operation::Interest { subject, queue, weight } => {
             interest::note(router, id, subject, queue, weight);
         }
-        Operation::Connect(json) => handshake::handle_connect(router, id, json)?,
-        Operation::Info(json) => handshake::handle_info(router, id, json)?,
-        Operation::Error(text) => handshake::handle_error(router, id, text),
+        Operation::Connect(json) => accepting::handle_connect(router, id, json)?,
+        Operation::Info(json) => dialling::handle_info(router, id, json)?,
+        Operation::Error(text) => refusals::handle_error(router, id, text),
         Operation::Ping => router.write(id, |out| out.extend(b"PONG\r\n")),
         Operation::Pong => router.client_mut(id).unanswered_pings = 0,
         Operation::Ok => {}
     }
     Ok(Parsed::Complete((), length))
-}
-
-/// Ends a connection with an error for the other side and for the log.
-fn refuse(router: &mut Router, id: ConnectionId, reason: &'static str, error: String) {
-    router.write_error(id, &error);
-    leaf_mut(router, id).error = Some(error);
-    router.doom(id, reason);
 }

@@ -245,6 +245,10 @@ fn page(
         if let Some(own) = &gate.leaves.standard {
             add_expiry(&mut varz["leaf"], own);
         }
+        let remotes = gate.leaves.settings.remotes.iter().map(crate::remotes::describe);
+        if remotes.len() > 0 {
+            varz["leaf"]["remotes"] = remotes.collect();
+        }
     }
     Some(page)
 }

@@ -6,6 +6,7 @@ mod backlog;
 mod books;
 mod directory;
 mod login;
+mod pack;
 mod resolver;
 mod roster;
 mod rounds;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use jetwake_net::randomness;
 use jetwake_net::text::printable;
+use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -22,6 +23,20 @@ pub(crate) use self::dial::check;
 
 /// The time after which the log repeats a failure that lasts.
 const REPEAT: Duration = Duration::from_mins(1);
+/// The reason for which a reload closes a connection.
+pub(crate) const REMOVED: &str = "Remote Removed";
+
+/// A remote in `/varz`, without its credentials.
+pub(crate) fn describe(remote: &RemoteSettings) -> Value {
+    let urls: Vec<_> = remote.urls.iter().map(HubUrl::to_string).collect();
+    let mut entry = json!({ "local_account": remote.account, "urls": urls });
+    for (key, list) in [("exports", &remote.deny_exports), ("imports", &remote.deny_imports)] {
+        if !list.is_empty() {
+            entry["deny"][key] = json!(list);
+        }
+    }
+    entry
+}
 
 /// Follows the remotes of each reload. Once the server no longer `accepts`, no connection is made again.
 pub(crate) async fn supervise(shared: Arc<Shared>, accepts: watch::Receiver<bool>) {

@@ -192,6 +192,7 @@ impl Shared {
         node.map(|waiting| waiting.waker).into_iter().chain(woken).for_each(Waker::wake);
         denials.into_iter().for_each(|text| self.denials.log(text));
         for notice in notices {
+            self.authority.iter().for_each(|authority| authority.rounds.note_route());
             tracing::info!(target: crate::LOG, "{notice}");
         }
         result

@@ -25,6 +25,7 @@ use crate::admission::Admission;
 use crate::drain::{MAX_DRAIN, SHUTDOWN};
 use crate::guests::{Habit, IDLE, OverTcp, Seat};
 use crate::login::{Evidence, Gate, Party};
+use crate::remotes::REMOVED;
 use crate::secrets::Claim;
 use crate::shared::{Shared, State};
 
@@ -196,6 +197,7 @@ impl Drop for Registered {
             let error = leaf
                 .error
                 .as_ref()
+                .map(|error| error.strip_prefix(reason).unwrap_or(error).trim_start_matches(": "))
                 .map(|error| format!(": {}", printable(error)))
                 .unwrap_or_default();
             let reason =
@@ -205,7 +207,9 @@ impl Drop for Registered {
                 leaf.name
             );
             return match (leaf.has_joined(), leaf.is_dialled()) {
-                (true, _) if reason == SHUTDOWN => tracing::info!(target: LOG, "{text}"),
+                (true, _) if [SHUTDOWN, REMOVED].contains(&reason) => {
+                    tracing::info!(target: LOG, "{text}")
+                }
                 (true, _) => self.shared.disconnections.log(text),
                 // The remote logs its own failures, and a probe is none.
                 (false, true) => {}

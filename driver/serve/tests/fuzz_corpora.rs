@@ -10,6 +10,8 @@ pub mod driver;
 pub mod format_2;
 #[path = "../../../fuzz/src/frames.rs"]
 pub mod frames;
+#[path = "../../../fuzz/src/leaves.rs"]
+pub mod leaves;
 #[path = "../../../fuzz/src/listener.rs"]
 pub mod listener;
 #[path = "../../../fuzz/src/nats.rs"]
@@ -42,6 +44,7 @@ fn every_committed_input_passes_its_check() {
         ("nats_urls", driver::nats_urls),
         ("network_message", driver::network_message),
         ("router_client", router::client),
+        ("router_leaf", leaves::input),
         ("router_route", router::route),
         ("settings", driver::settings),
         ("tools", driver::tools),

@@ -13,6 +13,7 @@ use futures_util::StreamExt;
 use rustix::process::Signal;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use crate::bed;
 use crate::listener::System;
@@ -124,15 +125,16 @@ impl Sites {
         options.connect(self.address(at, Port::Clients)).await.unwrap()
     }
 
-    /// The list in a server's `/leafz`.
-    async fn leaves(&self, at: usize) -> Vec<Value> {
-        let mut stream =
-            tokio::net::TcpStream::connect(self.address(at, Port::Monitoring)).await.unwrap();
-        stream.write_all(b"GET /leafz?subs=1 HTTP/1.0\r\n\r\n").await.unwrap();
+    async fn page(&self, at: usize, path: &str) -> Value {
+        let mut stream = TcpStream::connect(self.address(at, Port::Monitoring)).await.unwrap();
+        stream.write_all(format!("GET /{path} HTTP/1.0\r\n\r\n").as_bytes()).await.unwrap();
         let mut response = String::new();
         stream.read_to_string(&mut response).await.unwrap();
-        let page: Value = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
-        page["leafs"].as_array().cloned().unwrap_or_default()
+        serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+    }
+
+    async fn leaves(&self, at: usize) -> Vec<Value> {
+        self.page(at, "leafz?subs=1").await["leafs"].as_array().cloned().unwrap_or_default()
     }
 
     async fn await_leaves(&self, at: usize, count: usize) {

@@ -177,6 +177,11 @@ fn a_cluster_is_rescued() {
 }
 
 #[test]
+fn an_edge_goes_on_without_its_hub() {
+    follow(&["procedures/edge"]);
+}
+
+#[test]
 fn two_accounts_share_a_stream() {
     follow(&["procedures/share"]);
 }

@@ -114,6 +114,8 @@ pub struct Network {
     dice: Dice,
     machines: usize,
     links: Vec<Link>,
+    /// The arrival of the last message that a slow link has queued. Mending the link does not hasten it.
+    backlog_until: Time,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -138,6 +140,7 @@ impl Network {
             dice,
             machines,
             links: vec![Link::default(); machines * machines],
+            backlog_until: Time::ZERO,
         }
     }
 
@@ -147,6 +150,10 @@ impl Network {
 
     pub fn is_cut(&self, from: Machine, to: Machine) -> bool {
         self.links[from.0 * self.machines + to.0].cut
+    }
+
+    pub(crate) const fn backlog_until(&self) -> Time {
+        self.backlog_until
     }
 
     /// Cuts one direction of a link. Messages in flight are lost.
@@ -255,7 +262,9 @@ impl Network {
             // Messages queue, so each delays the next.
             link.last_arrival = link.last_arrival.max(now + travels + delay);
             link.last_arrival = link.last_arrival + Duration::from_nanos(nanos);
-            return link.last_arrival;
+            let arrival = link.last_arrival;
+            self.backlog_until = self.backlog_until.max(arrival);
+            return arrival;
         }
         if let Some(nanos) = (bytes as u64 * 1_000_000_000).checked_div(conditions.bytes_per_second)
         {

@@ -132,6 +132,17 @@ pub(crate) fn stream_source(header: &Bytes) -> Option<Bytes> {
     header_value(header, b"\r\nNats-Stream-Source:")
 }
 
+/// A header as a stream stores it, which is without the sender that a service import has named.
+pub(crate) fn without_request_info(header: Bytes) -> Bytes {
+    let lines = header.split_inclusive(|byte| *byte == b'\n');
+    let kept: Vec<&[u8]> = lines.filter(|line| !line.starts_with(b"Nats-Request-Info:")).collect();
+    match kept.concat() {
+        kept if kept.len() == header.len() => header,
+        kept if kept == b"NATS/1.0\r\n\r\n" => Bytes::new(),
+        kept => kept.into(),
+    }
+}
+
 /// Whether this is the header of a subject delete marker.
 pub fn is_marker(header: &Bytes) -> bool {
     header_value(header, b"\r\nNats-Marker-Reason:").is_some()

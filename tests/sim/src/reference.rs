@@ -251,11 +251,12 @@ impl Reference {
 
     /// Stores a message, unless it was proposed for another position.
     fn take(&mut self, message: Option<StreamMessage>) {
-        let Some(message) =
+        let Some(mut message) =
             message.filter(|message| message.sequence == self.last.plus(self.failed))
         else {
             return;
         };
+        message.header = records::without_request_info(message.header);
         if self.config.subject_delete_marker_ttl == 0 {
             self.end(message.timestamp);
         }

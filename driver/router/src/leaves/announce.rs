@@ -87,8 +87,13 @@ impl Demand {
             weight += self.on_routes;
         }
         if !leaf.is_isolated {
-            weight += self.of_spokes.without(leaf.origin);
-            if !leaf.is_spoke || key.subject.starts_with(LOOP_PREFIX) {
+            let detects_loops = key.subject.starts_with(LOOP_PREFIX);
+            // A cluster that is both this server's hub and its spoke closes a loop.
+            weight += match detects_loops && leaf.is_spoke {
+                true => self.of_spokes.total,
+                false => self.of_spokes.without(leaf.origin),
+            };
+            if !leaf.is_spoke || detects_loops {
                 weight += self.beyond.without(leaf.origin);
             }
         }
@@ -153,7 +158,8 @@ fn standing(router: &Router, space: Space, loop_subject: Bytes) -> SortedSet<(By
     let mut all = SortedSet::from_iter([(loop_subject, Bytes::new())]);
     all.extend(imports::entrances(router, space).map(|subject| plain(subject.into())));
     let domain = &router.identity.domain;
-    if !domain.is_empty() && (space == Space::System || router.accounts.has_jetstream(space)) {
+    // An account without JetStream may import the API.
+    if !domain.is_empty() {
         all.extend(API.map(|part| plain(format!("$JS.{domain}.API.{part}"))));
         all.insert((format!("$JS.{domain}.API.{DIRECT_GETS}").into(), SYSTEM_QUEUE.into()));
     }

@@ -8,14 +8,18 @@ use std::sync::Arc;
 use jetwake::subject::{collide, is_subset};
 
 use crate::policy::Policy;
+use crate::publish::API;
 use crate::{Permissions, Rules, User};
 
-/// The prefixes that stay on their side in any account, and in the system account.
-const OF_JETSTREAM: [&[u8]; 3] = [b"$JS.API.", b"$KV.", b"$OBJ."];
+/// The prefixes that stay on their side in the system account.
 const OF_META_GROUP: [&[u8]; 2] = [b"$JSC.", b"$NRG."];
 /// The prefix that a nats-server with gateways gives to reply subjects, and its length with two hashes.
 pub(super) const GATEWAY: &[u8] = b"_GR_.";
 const GATEWAY_LENGTH: usize = 19;
+
+pub(super) fn is_of_bucket(subject: &[u8]) -> bool {
+    subject.starts_with(b"$KV.") || subject.starts_with(b"$OBJ.")
+}
 
 /// A subject without the prefix of a gateway.
 pub(super) fn without_gateway(subject: &[u8]) -> &[u8] {
@@ -53,11 +57,8 @@ impl Border {
     }
 
     fn stays(&self, subject: &[u8]) -> bool {
-        let is_below =
-            |prefixes: &[&[u8]]| prefixes.iter().any(|prefix| subject.starts_with(prefix));
-        subject.starts_with(b"$")
-            && (!self.shares_api && is_below(&OF_JETSTREAM)
-                || self.is_system && is_below(&OF_META_GROUP))
+        !self.shares_api && (subject.starts_with(API) || is_of_bucket(subject))
+            || self.is_system && OF_META_GROUP.iter().any(|prefix| subject.starts_with(prefix))
     }
 
     /// Whether a message may come in.

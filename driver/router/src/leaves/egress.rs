@@ -155,13 +155,15 @@ pub(crate) fn send(
     };
     let connection = &mut router.connections[id.0];
     let (Peer::Client(client), None) = (&mut connection.peer, connection.closed) else { return };
-    // The hub would end the connection, and with it the other messages.
-    if let Some(most) = client.leaf.as_ref().and_then(|leaf| leaf.max_payload)
+    // The other side would end the connection, and with it the other messages.
+    if let Some(most) = client.leaf.as_ref().and_then(|leaf| leaf.max_message)
         && wire.size() > most
     {
         let (size, subject) = (wire.size(), crate::client::quoted(to));
         let text = || {
-            format!("a message of {size} bytes to {subject} exceeds the hub's max_payload, {most}")
+            format!(
+                "a message of {size} bytes to {subject} exceeds the other side's limit, {most}: raise max_payload there"
+            )
         };
         return router.note_denial(id, text);
     }
@@ -195,4 +197,21 @@ pub(crate) fn answer(router: &mut Router, id: ConnectionId, response: &Routed<'_
         send(router, id, response, b"", None);
         router.traces.current = trace;
     }
+}
+
+/// See [`Leafnodes::ask_nats_hubs`](super::Leafnodes::ask_nats_hubs).
+pub(super) fn ask_nats_hubs(router: &mut Router, message: Message<'_>, queue: &str) -> usize {
+    let branch = router.leaves.branches.get(&Space::System);
+    let connections = branch.into_iter().flat_map(|branch| branch.connections.iter().copied());
+    let hubs = connections.filter_map(|id| {
+        let leaf = router.connections[id.0].leaf().filter(|leaf| leaf.is_spoke)?;
+        leaf.border.releases(message.subject, b"").then_some((id, leaf.is_jetwake))
+    });
+    let hubs = Vec::from_iter(hubs);
+    let routed =
+        Routed { space: Space::System, to: message.subject, audience: Audience::Clients, message };
+    for (id, _) in hubs.iter().filter(|(_, is_jetwake)| !is_jetwake) {
+        send(router, *id, &routed, format!("{queue} ").as_bytes(), None);
+    }
+    hubs.len()
 }

@@ -8,7 +8,7 @@ use jetwake::subject::{TICKET, is_valid_publish};
 use super::border::without_gateway;
 use super::egress::{HOP, with_account};
 use super::interest::ClusterId;
-use super::{handshake, leaf_mut, protocol};
+use super::{leaf_mut, protocol, refusals};
 use crate::accounts::Space;
 use crate::client::{SYSTEM_QUEUE, quoted};
 use crate::forward::Origin;
@@ -57,7 +57,7 @@ fn may_send(router: &mut Router, id: ConnectionId, wire_subject: &[u8]) -> bool 
         return leaf.border.admits(subject);
     }
     let error = format!("Permissions Violation for Publish to {}", quoted(subject));
-    handshake::refuse_violation(router, id, error);
+    refusals::refuse_violation(router, id, error);
     false
 }
 

@@ -9,7 +9,7 @@ use jetwake::subject::{is_valid_filter, is_valid_publish};
 
 use super::border::{GATEWAY, allow_any_of};
 use super::protocol::MAX_WEIGHT;
-use super::{handshake, leaf_mut, refuse};
+use super::{leaf_mut, refusals};
 use crate::client::{NO_ROOM_FOR_SUBSCRIPTION, TOO_MANY_SUBSCRIPTIONS, memory, quoted};
 use crate::frame::Frame;
 use crate::router::Orphan;
@@ -142,6 +142,20 @@ pub(super) fn note(
     router.charge(id);
 }
 
+/// If another server's subject for loops has already come by a second path, returns the newer of the two
+/// connections. Passing it on would make that server close a connection that may be an old one.
+fn closes_ring(router: &Router, id: ConnectionId, subject: &[u8]) -> Option<ConnectionId> {
+    let connection = router.connection(id).filter(|_| subject.starts_with(LOOP_PREFIX))?;
+    let (own, space) = (connection.leaf()?, connection.client()?.space);
+    let entry = router.table.find(&Key::new(space, subject, b""))?;
+    router.table.entries[entry].leaves.iter().find_map(|interest| {
+        let other = router.connection(interest.via).filter(|other| other.closed.is_none())?;
+        let is_second_path =
+            other.leaf().is_some_and(|leaf| leaf.origin != own.origin && leaf.name != own.name);
+        is_second_path.then_some(if other.number > connection.number { interest.via } else { id })
+    })
+}
+
 /// Checks a new subscription, and tells the other side of a fault.
 fn accepts(router: &mut Router, id: ConnectionId, subject: &[u8]) -> bool {
     let connection = &router.connections[id.0];
@@ -152,12 +166,15 @@ fn accepts(router: &mut Router, id: ConnectionId, subject: &[u8]) -> bool {
     let is_exempt = subject.starts_with(LOOP_PREFIX) || subject.starts_with(GATEWAY);
     let is_permitted = is_exempt || allow_any_of(&user.permissions.subscribe, subject);
     if subject == branch.loop_subject {
-        handshake::report_loop(router, id);
-    } else if handshake::asks_to_extend(client, leaf, subject) {
-        handshake::refuse_extension(router, id);
+        refusals::report_loop(router, id);
+    } else if let Some(newer) = closes_ring(router, id, subject) {
+        refusals::report_loop(router, newer);
+        return newer != id && accepts(router, id, subject);
+    } else if refusals::asks_to_extend(client, leaf, subject) {
+        refusals::refuse_extension(router, id);
     } else if !is_permitted && is_valid_publish(subject) {
         let error = format!("Permissions Violation for Subscription to {}", quoted(subject));
-        handshake::refuse_violation(router, id, error);
+        refusals::refuse_violation(router, id, error);
     } else if !is_permitted || !is_exempt && !leaf.border.releases_any_of(subject) {
         // The other side need not know all that stays here.
     } else if leaf.entries.len() >= client.limits(&router.limits).max_subscriptions {
@@ -165,7 +182,7 @@ fn accepts(router: &mut Router, id: ConnectionId, subject: &[u8]) -> bool {
         router.note_denial(id, || format!("{TOO_MANY_SUBSCRIPTIONS} for {}", quoted(subject)));
     } else if router.memory.ledger.is_over(Part::Subscriptions) && !router.table.is_sparse() {
         // The other side would never ask again, and its subscriber would miss messages.
-        refuse(router, id, TOO_MANY_SUBSCRIPTIONS, NO_ROOM_FOR_SUBSCRIPTION.into());
+        refusals::refuse(router, id, TOO_MANY_SUBSCRIPTIONS, NO_ROOM_FOR_SUBSCRIPTION.into());
     } else {
         return true;
     }

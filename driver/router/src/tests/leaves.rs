@@ -103,7 +103,8 @@ fn a_leafs_operations_have_their_effect_however_they_are_split() {
         refuses("LMSG a b c 0||", "Parser Error"),
         refuses("HMSG a 3 2|", "Parser Error"),
         refuses("LS+ a q|", "Parser Error"),
-        refuses("LMSG a 1048577|", "Maximum Payload Violation"),
+        takes("LMSG a 2097152|", ""),
+        refuses("LMSG a 2097153|", "Maximum Payload Violation"),
         refuses("PUB a 0||", "Unknown Protocol Operation"),
         refuses("CONNECT {}|", "Unknown Protocol Operation"),
     ];
@@ -189,7 +190,7 @@ fn a_server_speaks_to_its_hub_for_itself_alone() {
     // The hub would close the connection.
     mesh.say(clients[0], &format!("PUB both 101|{}|", "x".repeat(101)));
     assert_eq!(mesh.heard(hubs[0]), "");
-    assert!(mesh.routers[0].take_denials()[0].contains("exceeds the hub's max_payload, 100"));
+    assert!(mesh.routers[0].take_denials()[0].contains("exceeds the other side's limit, 100"));
 }
 
 #[test]
@@ -243,6 +244,33 @@ fn both_sides_permissions_hold_in_both_directions() {
     mesh.tell(hub, "LS+ *|LMSG up.a 0||LMSG up.b 0||LMSG secret 0||");
     assert_eq!(mesh.say(client, "PUB a 0||PUB b 0||PUB c 0||"), "MSG up.a 1 0||");
     assert_eq!(mesh.heard(hub), "LS- >|LMSG a 0||");
+}
+
+#[test]
+fn each_side_tells_its_limit_on_messages_and_keeps_to_the_others() {
+    let mut mesh = Mesh::open(1);
+    let (client, mut user) = (mesh.client(0, ""), User::default());
+    user.max_payload = Some(5);
+    let leaf = mesh.spoke_as(0, r#""jetwake_max_message":2,"#, &user);
+    assert_eq!(json_after(&mesh.read(leaf), "INFO ")["jetwake_max_message"], 5);
+    let hub = mesh.hub(0, Remote::default(), r#""max_payload":1,"jetwake_max_message":3,"#);
+    assert_eq!(json_after(&mesh.read(hub), "CONNECT ")["jetwake_max_message"], 2 << 20);
+    mesh.tell(leaf, "LS+ a|");
+    mesh.tell(hub, "LS+ b|");
+    mesh.say(client, "PUB a 2|12|PUB a 3|123|PUB b 3|123|PUB b 4|1234|");
+    assert_eq!([mesh.heard(leaf), mesh.heard(hub)], ["LS+ b|LMSG a 2|12|", "LS+ a|LMSG b 3|123|"]);
+    assert_eq!(mesh.say(leaf, "LMSG a 6|"), "-ERR 'Maximum Payload Violation'|");
+}
+
+#[test]
+fn a_spoke_leaves_the_rules_for_queue_groups_to_its_hub() {
+    let mut mesh = Mesh::open(1);
+    let client = mesh.client(0, "SUB a 1|SUB a g 2|SUB b 3|");
+    let hub = mesh.hub(0, Remote::default(), r#""import":{"allow":["a g","b"],"deny":["b g"]},"#);
+    // nats-server would end a connection that subscribes to `a`.
+    assert_eq!(mesh.heard(hub), "LS+ b|");
+    mesh.tell(hub, "LMSG b 0||");
+    assert_eq!(mesh.read(client), "MSG b 3 0||");
 }
 
 #[test]
@@ -321,6 +349,18 @@ fn a_loop_and_a_wish_to_join_the_meta_group_end_the_connection() {
         mesh.say(system, "LS+ $NRG.V._meta_|").contains("give it a JetStream domain of its own")
     );
     assert_eq!([leaf, hub, system].map(|at| mesh.closed(at).is_some()), [false, true, true]);
+}
+
+#[test]
+fn a_ring_ends_its_newer_connection_whichever_shows_it() {
+    for order in [[0, 1], [1, 0]] {
+        let mut mesh = Mesh::open(1);
+        let leaves = ["B", "C"].map(|name| {
+            mesh.spoke_as(0, &format!(r#""name":"{name}","cluster":"{name}","#), &User::default())
+        });
+        order.into_iter().for_each(|at| mesh.tell(leaves[at], "LS+ $LDS.far|"));
+        assert_eq!(leaves.map(|at| mesh.closed(at).is_some()), [false, true]);
+    }
 }
 
 #[test]

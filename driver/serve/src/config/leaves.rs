@@ -200,7 +200,9 @@ impl Config {
             let why = match name {
                 _ if name == system => "the system account cannot have one".into(),
                 _ if has_jetstream && !domain.is_empty() => {
-                    format!("the account {name:?} has JetStream on this server")
+                    format!(
+                        "the account {name:?} has JetStream on this server: to use the domain instead, set `jetstream: off`"
+                    )
                 }
                 _ => continue,
             };

@@ -25,18 +25,18 @@ impl Backlog {
         self.lines.is_empty()
     }
 
-    pub(super) fn add(&mut self, line: &[u8]) {
-        let (name, rest) =
-            str::from_utf8(line).ok().and_then(|line| line.split_once(' ')).unwrap_or_default();
+    /// Adds a line about an account. Returns whether the key is valid, and there is room.
+    pub(super) fn add(&mut self, name: &str, rest: &str) -> bool {
         let Some(key) = PublicKey::parse(KeyKind::Account, name).filter(|_| self.bytes < MAX_BYTES)
         else {
-            return;
+            return false;
         };
         let lines = self.lines.entry(key).or_default();
         if !lines.iter().any(|known| known == rest) {
             self.bytes += rest.len();
             lines.push(rest.into());
         }
+        true
     }
 
     /// Takes the lines about the accounts that logins wait for, or else about the next few.

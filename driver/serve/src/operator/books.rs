@@ -176,12 +176,11 @@ impl Books {
     }
 
     /// Takes another server's JWT, if it is newer.
-    pub(super) fn merge(&mut self, key: PublicKey, jwt: &str, stamp: Time) -> Outcome<()> {
+    pub(super) fn merge(&mut self, key: PublicKey, jwt: &str, source: Source) -> Outcome<()> {
         if self.registry.has_jwt(key, jwt) {
             return Ok(());
         }
-        let change =
-            self.registry.plan_update(wall_clock(), Account::decode(jwt)?, Source::Store(stamp))?;
+        let change = self.registry.plan_update(wall_clock(), Account::decode(jwt)?, source)?;
         change.map_or(Ok(()), |change| self.commit(change, jwt))
     }
 

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jetwake::Time;
-use jetwake_auth::{Account, Change, Deletion, KeyKind, PublicKey};
+use jetwake_auth::{Account, Change, Deletion, KeyKind, PublicKey, Source};
 use jetwake_net::randomness;
-use jetwake_router::{Role, STAMP, User};
+use jetwake_router::{Leafnodes, Role, STAMP, User};
 use serde_json::{Value, json};
 
 use super::backlog::Backlog;
 use super::books::Outcome;
+use super::pack::Pack;
 use super::rounds::Schedule;
 use super::{Authority, Books, await_node};
 use crate::LOG;
@@ -23,6 +24,8 @@ use crate::shared::{Shared, wall_clock};
 /// The subject of a [round](super::rounds). Each response has one line, and an empty one is the last:
 /// `KEY jwt STAMP JWT`, with the stamp in nanoseconds, or `KEY deletion RECORD`.
 const SYNC: &str = "$SYS.REQ.CLAIMS.JETWAKE_SYNC";
+/// nats-server's counterpart, and its queue group.
+const PACK: [&str; 2] = ["$SYS.REQ.CLAIMS.PACK", "responder"];
 /// The subjects that every resolver answers, and those that only `full` does.
 const COMMON: [&str; 3] =
     ["$SYS.REQ.ACCOUNT.*.CLAIMS.UPDATE", "$SYS.ACCOUNT.*.CLAIMS.UPDATE", SYNC];
@@ -55,6 +58,7 @@ async fn serve(shared: &Arc<Shared>, authority: &Arc<Authority>) -> Option<()> {
     user.role = Role::System;
     let client = InternalClient::connect(shared, user, &filters);
     let (mut schedule, mut backlog) = (Schedule::new(&authority.rounds), Backlog::default());
+    let mut pack = Pack::default();
     loop {
         let full = authority.standing().mode.full.clone();
         let round_is_due = async {
@@ -68,9 +72,13 @@ async fn serve(shared: &Arc<Shared>, authority: &Arc<Authority>) -> Option<()> {
             // The responses of the last round come before a new one.
             () = std::future::ready(()), if !backlog.is_empty() => Vec::new(),
             timeout = round_is_due => {
+                let reply = format!("{inbox}{}", schedule.next_number());
+                let others = shared.route(|router| {
+                    let hubs = Leafnodes(router).ask_nats_hubs(PACK[0], PACK[1], &reply, pack.hash());
+                    hubs + router.routed_servers().count()
+                });
                 // This server responds too.
-                let servers = shared.route(|router| router.routed_servers().count()) + 1;
-                let reply = format!("{inbox}{}", schedule.begin(servers, timeout));
+                schedule.begin(others + 1, timeout);
                 client.publish(SYNC, &reply, "", &authority.standing().registry.summary());
                 continue;
             }
@@ -81,7 +89,16 @@ async fn serve(shared: &Arc<Shared>, authority: &Arc<Authority>) -> Option<()> {
                 Some(round) if message.payload.is_empty() => {
                     backlog.ends.extend(round.parse::<u64>())
                 }
-                Some(_) => backlog.add(&message.payload),
+                Some(round) => {
+                    let line = String::from_utf8_lossy(&message.payload);
+                    if let Some((key, jwt)) = line.split_once('|') {
+                        if backlog.add(key, &format!("undated {jwt}")) {
+                            pack.note(round, jwt);
+                        }
+                    } else if let Some((key, rest)) = line.split_once(' ') {
+                        backlog.add(key, rest);
+                    }
+                }
                 None => requests.push(message),
             }
         }
@@ -254,8 +271,9 @@ impl Desk<'_> {
         match line.split_once(' ') {
             Some(("jwt", rest)) => {
                 let (stamp, jwt) = rest.split_once(' ').unwrap_or_default();
-                self.books.merge(key, jwt, time_of(stamp).ok_or("expected a stamp")?)
+                self.books.merge(key, jwt, Source::Store(time_of(stamp).ok_or("expected a stamp")?))
             }
+            Some(("undated", jwt)) => self.books.merge(key, jwt, Source::Undated),
             Some(("deletion", record)) => self.books.merge_record(key, Deletion::parse(record)?),
             _ => Ok(()),
         }

@@ -1,7 +1,7 @@
 //! Decides when a server compares its accounts with those of the others.
 //!
 //! In a *round*, it publishes its summary, and each server responds with what that shows it to lack. A round
-//! begins at the resolver's interval, after a route has opened, and for a login to an unknown account.
+//! begins at the resolver's interval, after a route or leaf connection has opened, and for a login to an unknown account.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -29,7 +29,7 @@ pub(crate) struct Rounds {
     wanted: Notify,
     /// The accounts that logins wait for, each with their number.
     awaited: Mutex<BTreeMap<PublicKey, usize>>,
-    /// Signals that a route has opened.
+    /// Signals that a route or leaf connection has opened.
     routed: Notify,
     /// The number of the last round that has begun, and of the last that has ended.
     begun: AtomicU64,
@@ -139,12 +139,16 @@ impl<'a> Schedule<'a> {
         }
     }
 
-    /// Begins a round in which so many servers respond, and returns its number.
-    pub(super) fn begin(&mut self, servers: usize, timeout: Duration) -> u64 {
-        let number = self.rounds.begun.fetch_add(1, Ordering::SeqCst) + 1;
+    /// Takes the number of a new round.
+    pub(super) fn next_number(&self) -> u64 {
+        self.rounds.begun.fetch_add(1, Ordering::SeqCst) + 1
+    }
+
+    /// Begins that round, in which so many servers respond.
+    pub(super) fn begin(&mut self, servers: usize, timeout: Duration) {
+        let number = self.rounds.begun.load(Ordering::SeqCst);
         (self.last, self.early) = (Instant::now(), None);
         self.open.push_back(Round { number, missing: servers, deadline: self.last + timeout });
-        number
     }
 
     /// Notes that a server has ended its responses in a round.

@@ -181,7 +181,7 @@ pub(super) async fn attempt(
     let mut pump = Pump::new(&connection, stream);
     let end_on_removal = async {
         let _ = removed.changed().await;
-        connection.close("Remote Removed");
+        connection.close(super::REMOVED);
         std::future::pending().await
     };
     tokio::select! {

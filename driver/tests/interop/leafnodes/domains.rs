@@ -149,10 +149,27 @@ async fn a_leaf_without_jetstream_sends_its_clients_to_its_default_domain() {
     let client = sites.client(1).await;
     bed::create(&client, &json!({ "name": "S" })).await;
     assert_eq!(bed::store(&client, "S", "one").await, 1);
+    use_buckets(&jetstream::new(client), 1).await;
 }
 
 #[tokio::test]
-async fn an_empty_default_domain_lets_objects_cross_as_they_are() {
+async fn a_leaf_in_an_account_without_jetstream_reaches_an_imported_api_by_its_domain() {
+    let Some(mut sites) = Sites::new(&JETWAKE_HUB) else { return };
+    let accounts = "accounts {
+        A { jetstream: on, exports: [{ service: '$JS.API.INFO' }] }
+        B { imports: [{ service: { account: A, subject: '$JS.API.INFO' } }] }
+    }\n";
+    let hub =
+        sites.jetstream(0, "hub") + accounts + &sites.accepting(0, "authorization { account: B }");
+    sites.start(0, &hub).await;
+    sites.start(1, &sites.dialling(0, "")).await;
+    let context = jetstream::with_domain(sites.client(1).await, "hub");
+    let account = eventually("the account", async || context.query_account().await).await;
+    assert_eq!(account.domain.as_deref(), Some("hub"));
+}
+
+#[tokio::test]
+async fn an_empty_default_domain_lets_the_api_cross_as_it_is() {
     let Some(mut sites) = Sites::new(&JETWAKE_HUB) else { return };
     let shared = "default_js_domain { '$G': '' }\n";
     sites.start(0, &(sites.jetstream(0, "''") + shared + &sites.accepting(0, ""))).await;
@@ -165,6 +182,29 @@ async fn an_empty_default_domain_lets_objects_cross_as_they_are() {
     store.put("file", &mut &object[..]).await.unwrap();
     store.get("file").await.unwrap().read_to_end(&mut copy).await.unwrap();
     assert!(copy == object);
+}
+
+#[tokio::test]
+async fn the_largest_message_can_be_read_and_sourced_from_the_other_side() {
+    let Some(mut sites) = sides(JETWAKE_ONLY) else { return };
+    start(&mut sites, 1, None).await;
+    let largest = "x".repeat(1 << 20);
+    for ((own, domain), (other, _)) in SIDES.into_iter().zip(SIDES.into_iter().rev()) {
+        let (near, far) = (sites.client(own).await, sites.client(other).await);
+        let name = format!("OF_{domain}");
+        bed::create(&near, &json!({ "name": name, "subjects": [domain] })).await;
+        bed::store(&near, domain, largest.clone()).await;
+        let stream = jetstream::with_domain(far.clone(), domain).get_stream(&name).await.unwrap();
+        assert!(stream.get_raw_message(1).await.unwrap().payload == largest);
+        let origin = json!({ "name": name, "external": { "api": format!("$JS.{domain}.API") } });
+        bed::create(&far, &json!({ "name": "FIRST", "sources": [origin] })).await;
+        assert!(payloads(&far, "FIRST", 1).await == [&largest[..]]);
+    }
+    // A source has added a header to this copy.
+    let origin = json!({ "name": "FIRST", "external": { "api": "$JS.edge.API" } });
+    let hub = sites.client(0).await;
+    bed::create(&hub, &json!({ "name": "SECOND", "sources": [origin] })).await;
+    assert!(payloads(&hub, "SECOND", 1).await == [largest]);
 }
 
 /// Stores numbers at the edge. A repeated publish has the same id.

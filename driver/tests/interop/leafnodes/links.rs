@@ -2,6 +2,7 @@
 
 use futures_util::StreamExt;
 use rustix::process::Signal;
+use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -49,6 +50,8 @@ async fn a_reload_adds_changes_and_removes_remotes_and_keeps_the_others() {
     sites.reload(2, &steps[3]).await;
     sites.await_leaves(0, 0).await;
     sites.await_leaves(2, 1).await;
+    let remote = json!({ "local_account": "$G", "urls": [sites.address(1, Port::Leaves)], "deny": { "exports": ["a"] } });
+    assert_eq!(sites.page(2, "varz").await["leaf"]["remotes"], json!([remote]));
 }
 
 #[tokio::test]
@@ -94,10 +97,11 @@ async fn a_leaf_moves_to_a_server_that_its_hub_has_named([hub, leaf]: Pair) {
 test_cases!(a_leaf_moves_to_a_server_that_its_hub_has_named:
     jetwake_hub = super::JETWAKE_HUB, jetwake_leaf = super::JETWAKE_LEAF);
 
-async fn a_ring_of_servers_is_detected(systems: [System; 3]) {
-    let Some(mut sites) = Sites::new(&systems) else { return };
-    for at in 0..3 {
-        let next = sites.address((at + 1) % 3, Port::Leaves);
+async fn a_ring_of_servers_is_detected(systems: &[System]) {
+    let Some(mut sites) = Sites::new(systems) else { return };
+    let servers = systems.len();
+    for at in 0..servers {
+        let next = sites.address((at + 1) % servers, Port::Leaves);
         sites
             .start(
                 at,
@@ -109,14 +113,16 @@ async fn a_ring_of_servers_is_detected(systems: [System; 3]) {
             .await;
     }
     eventually("a loop", async || {
-        (0..3).filter(|at| sites.log(*at).contains("Loop detected")).count() >= 2
+        (0..servers).filter(|at| sites.log(*at).contains("Loop detected")).count() >= 2
     })
     .await;
 }
 
 test_cases!(a_ring_of_servers_is_detected:
-    jetwake_only = [super::System::Jetwake; 3],
-    mixed = [super::System::Jetwake, super::System::Nats, super::System::Nats]);
+    jetwake_only = &[super::System::Jetwake; 3],
+    of_two = &super::JETWAKE_ONLY,
+    of_two_systems = &super::JETWAKE_HUB,
+    mixed = &[super::System::Jetwake, super::System::Nats, super::System::Nats]);
 
 async fn a_shared_system_account_monitors_both_sides(pair: Pair) {
     let Some(mut sites) = Sites::new(&pair) else { return };
@@ -143,9 +149,10 @@ async fn a_shared_system_account_monitors_both_sides(pair: Pair) {
 test_cases!(a_shared_system_account_monitors_both_sides:
     jetwake_hub = super::JETWAKE_HUB, jetwake_leaf = super::JETWAKE_LEAF, jetwake_only = super::JETWAKE_ONLY);
 
-#[tokio::test]
-async fn a_leaf_that_would_extend_jetstream_is_told_to_take_a_domain() {
-    let Some(mut sites) = Sites::new(&JETWAKE_HUB) else { return };
+async fn a_leaf_that_would_extend_jetstream_is_told_to_take_a_domain(
+    (pair, told): (Pair, &[usize]),
+) {
+    let Some(mut sites) = Sites::new(&pair) else { return };
     let system =
         "accounts { SYS { users: [{ user: sys, password: sys }] } }, system_account: SYS\n";
     sites
@@ -154,15 +161,13 @@ async fn a_leaf_that_would_extend_jetstream_is_told_to_take_a_domain() {
     let url = format!("nats://sys:sys@{}", sites.address(0, Port::Leaves));
     let jetstream = sites.jetstream(1, "hub, extension_hint: will_extend");
     sites.start(1, &(system.to_owned() + &jetstream + &super::remote(&url, "account: SYS"))).await;
-    for at in [0, 1] {
-        sites
-            .logs(
-                at,
-                "cannot extend the JetStream of jetwake: give it a JetStream domain of its own",
-            )
-            .await;
+    for at in told {
+        sites.logs(*at, "give it a JetStream domain of its own").await;
     }
 }
+
+test_cases!(a_leaf_that_would_extend_jetstream_is_told_to_take_a_domain:
+    jetwake_hub = (super::JETWAKE_HUB, &[0, 1]), jetwake_leaf = (super::JETWAKE_LEAF, &[1]));
 
 #[tokio::test]
 async fn a_leaf_that_sends_nonsense_or_stops_reading_loses_only_its_own_connection() {

@@ -1,6 +1,8 @@
 //! Each way to log in at a hub, and to be refused. Two nats-servers confirm what the table expects.
 
-use super::{JETWAKE_HUB, JETWAKE_LEAF, Pair, Port, Sites, remote};
+use async_nats::ConnectOptions;
+
+use super::{JETWAKE_HUB, JETWAKE_LEAF, JETWAKE_ONLY, Pair, Port, Sites, remote};
 use crate::bed;
 use crate::listener::System;
 use crate::support::{certify, eventually, utf8};
@@ -174,3 +176,37 @@ test_cases!(a_leaf_is_admitted_to_its_account_or_refused:
     jetwake_hub = super::JETWAKE_HUB,
     jetwake_leaf = super::JETWAKE_LEAF,
     nats_servers = [super::System::Nats; 2]);
+
+async fn a_leaf_takes_an_operators_accounts_from_its_hub(pair: Pair) {
+    let Some(mut sites) = Sites::new(&pair) else { return };
+    let dir = sites.path("keys");
+    std::fs::create_dir(&dir).unwrap();
+    let keys = bed::keys(&dir).unwrap();
+    let key = |name: &str| keys[name].as_str().unwrap();
+    let resolver = |at: usize, accounts: &[&str]| {
+        let preload = |name| {
+            format!("{}: {}\n", key(&format!("{name}_account")), key(&format!("{name}_jwt")))
+        };
+        format!(
+            "operator: {}\nsystem_account: {}\nresolver {{ type: full, dir: {:?} }}\nresolver_preload {{\n{}}}\n",
+            key("operator"),
+            key("system_account"),
+            dir.join(format!("jwt{at}")),
+            String::from_iter(accounts.iter().map(preload)),
+        )
+    };
+    sites.start(0, &(resolver(0, &["system", "user"]) + &sites.accepting(0, ""))).await;
+    let remote =
+        format!("account: {}, credentials: {:?}", key("system_account"), dir.join("system.creds"));
+    sites.start(1, &(resolver(1, &["system"]) + &sites.dialling(0, &remote))).await;
+    // No login asks for it, and the resolver's interval is a minute.
+    eventually("the account's file", async || {
+        dir.join(format!("jwt1/{}.jwt", key("user_account"))).exists()
+    })
+    .await;
+    let options = ConnectOptions::with_credentials_file(dir.join("user.creds")).await.unwrap();
+    options.connect(sites.address(1, Port::Clients)).await.unwrap();
+}
+
+test_cases!(a_leaf_takes_an_operators_accounts_from_its_hub:
+    jetwake_leaf = super::JETWAKE_LEAF, jetwake_only = super::JETWAKE_ONLY);

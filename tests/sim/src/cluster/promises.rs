@@ -412,10 +412,10 @@ impl Cluster {
             self.await_promises(Self::check_service);
         }
         self.await_promises(Self::check_final);
-        // The servers repeat their usage within that time.
+        // The servers repeat their usage within that time, once no older report can arrive.
         if !self.groups().any(|group| self.is_exempt(group))
             && self.check_usage().is_err()
-            && self.advance(self.now + LONGEST_RETRY)
+            && self.advance(self.now.max(self.network.backlog_until()) + LONGEST_RETRY)
             && let Err((rule, what)) = self.check_usage()
         {
             self.violate(rule, what);

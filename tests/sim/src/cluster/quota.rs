@@ -124,13 +124,14 @@ impl Cluster {
             let sizes = model.messages().values().map(|held| size(&held.message, is_file));
             expected[usize::from(is_file)] += (sizes.sum::<usize>() * replicas) as u64;
         }
-        for machine in servers.iter() {
+        let count = |machine: Machine| {
             let member = self.processes[machine.0].node.as_ref();
             let found = member.and_then(|it| account_bytes(&it.node, 0));
-            if found != Some(expected) {
-                return Err((COUNTED, format!("{machine} counts {found:?}, not {expected:?}")));
-            }
+            (found != Some(expected)).then(|| format!("{machine} counts {found:?}"))
+        };
+        match Vec::from_iter(servers.iter().filter_map(count)) {
+            wrong if wrong.is_empty() => Ok(()),
+            wrong => Err((COUNTED, format!("{}, not {expected:?}", wrong.join(", ")))),
         }
-        Ok(())
     }
 }

@@ -4,6 +4,7 @@
 //! uses them through the JetStream API. With [`attempt_routed_on`], `routers` takes the server's place.
 
 pub(crate) mod clients;
+mod edge;
 pub(crate) mod fast_batches;
 pub(crate) mod plan;
 pub(crate) mod routers;

@@ -4,6 +4,7 @@
 //! keeps the order of its bytes, splits them at random, and loses those in flight when it breaks.
 //!
 //! In some runs the clients are in an account of their own, and reach JetStream only through imports.
+//! In others they are on an [`Edge`], behind leaf connections that have the faults of routes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,16 +20,17 @@ use jetwake_router::{
     SharingKind, User,
 };
 
+use super::edge::{self, EDGE, Edge};
 use super::server::Subscription;
 use crate::dice::Dice;
 use crate::network::Machine;
 
-const NEVER: Duration = Duration::from_hours(24);
+pub(super) const NEVER: Duration = Duration::from_hours(24);
 /// The account of the clients that use imports, and the share of such runs in parts per million.
 const IMPORTER: &str = "IMPORTER";
 const IMPORTING: u32 = 250_000;
 
-/// Bytes in flight on a route.
+/// Bytes in flight on a route or a leaf connection.
 #[derive(Debug)]
 pub(crate) struct Segment {
     from: Machine,
@@ -38,7 +40,7 @@ pub(crate) struct Segment {
     bytes: Option<Vec<u8>>,
 }
 
-/// One machine's end of a route.
+/// One machine's end of a route or a leaf connection.
 #[derive(Debug)]
 struct End {
     id: ConnectionId,
@@ -59,6 +61,8 @@ pub(crate) struct Routers {
     dice: Dice,
     /// The imports through which the clients reach JetStream, if they do.
     sharing: Option<Sharing>,
+    /// The role of the clients' own server, if they have one. Its router is that of [`EDGE`].
+    edge: Option<Edge>,
     routers: SortedMap<Machine, Router>,
     ends: SortedMap<(Machine, Machine), End>,
     generations: u64,
@@ -109,11 +113,15 @@ fn import_everything() -> Sharing {
 
 impl Routers {
     pub(crate) fn new(dice: Dice) -> Self {
-        let sharing = dice.clone().fork().chance(IMPORTING).then(import_everything);
-        let (routers, ends, cut_until, clients, sent, received, errors) = Default::default();
+        let mut choices = dice.clone().fork();
+        let sharing = choices.chance(IMPORTING).then(import_everything);
+        let edge = Edge::draw(&mut choices).filter(|_| sharing.is_none());
+        let routers = edge.iter().map(|_| (EDGE, edge::router(choices.bits()))).collect();
+        let (ends, cut_until, clients, sent, received, errors) = Default::default();
         Self {
             dice,
             sharing,
+            edge,
             routers,
             ends,
             generations: 0,
@@ -133,6 +141,9 @@ impl Routers {
         let mut identity = Identity::default();
         identity.checks_logins = self.sharing.is_some();
         identity.accounts_without_jetstream.push(IMPORTER.into());
+        if self.edge.is_some() {
+            edge::configure(&mut identity, machine);
+        }
         let mut router = Router::new(identity, limits, self.dice.bits());
         if let Some(sharing) = &self.sharing {
             sharing.apply(&mut router);
@@ -168,9 +179,32 @@ impl Routers {
         ends.for_each(|(_, end)| end.arrival = end.arrival.max(until));
     }
 
-    /// Establishes the missing routes, and connects the clients that have no connection.
+    /// Establishes a route, or a leaf connection if one side is the edge.
+    fn link(&mut self, now: Time, one: Machine, other: Machine) {
+        let [Some(mut first), Some(mut second)] = [one, other].map(|it| self.routers.remove(&it))
+        else {
+            unreachable!("the caller has chosen running machines")
+        };
+        let ids = match self.edge.filter(|_| one == EDGE) {
+            Some(edge) => edge.join(now, &mut first, &mut second),
+            None => {
+                [first.add_route(now, &other.to_string()), second.add_route(now, &one.to_string())]
+            }
+        };
+        self.generations += 1;
+        for (from, to, id, mut router) in
+            [(one, other, ids[0], first), (other, one, ids[1], second)]
+        {
+            let end = End { id, generation: self.generations, arrival: now };
+            self.ends.insert((from, to), end).and_then(|replaced| router.remove(replaced.id));
+            self.routers.insert(from, router);
+        }
+    }
+
+    /// Establishes the missing routes and leaf connections, and connects the clients that have no connection.
     pub(crate) fn reconnect(&mut self, now: Time) {
-        let running: Vec<Machine> = self.routers.keys().copied().collect();
+        let mut running: Vec<Machine> =
+            self.routers.keys().copied().filter(|it| *it != EDGE).collect();
         let is_reachable =
             |machine: &Machine| self.cut_until.get(machine).is_none_or(|until| *until <= now);
         let reachable: Vec<Machine> = running.iter().copied().filter(is_reachable).collect();
@@ -178,19 +212,15 @@ impl Routers {
             reachable.iter().flat_map(|one| reachable.iter().map(move |other| (one, other)))
         {
             if one != other && !self.ends.contains_key(&(one, other)) {
-                self.generations += 1;
-                for (from, to) in [(one, other), (other, one)] {
-                    let Some(router) = self.routers.get_mut(&from) else { continue };
-                    let end = End {
-                        id: router.add_route(now, &to.to_string()),
-                        generation: self.generations,
-                        arrival: now,
-                    };
-                    self.ends
-                        .insert((from, to), end)
-                        .and_then(|replaced| router.remove(replaced.id));
-                }
+                self.link(now, one, other);
             }
+        }
+        if let Some(edge) = self.edge {
+            let linked = self.ends.keys().filter(|(from, _)| *from == EDGE).map(|(_, to)| *to);
+            for machine in edge.missing(reachable, &Vec::from_iter(linked), &mut self.dice) {
+                self.link(now, EDGE, machine);
+            }
+            running = vec![EDGE];
         }
         for client in
             self.clients.values_mut().filter(|it| it.connection.is_none() && !running.is_empty())
@@ -255,6 +285,9 @@ impl Routers {
         let (Some(end), Some(router)) = (end, self.routers.get_mut(&to)) else { return };
         if let Some(bytes) = bytes {
             router.receive(now, end.id, &bytes);
+            if router.take_login(end.id).is_some() {
+                router.admit(now, end.id, Some(Arc::default()));
+            }
             self.errors
                 .extend(router.connection(end.id).and_then(|it| it.closed()).map(String::from));
         } else {
@@ -305,6 +338,7 @@ impl Routers {
             events
                 .extend(std::iter::from_fn(|| router.node_event(0)).map(|event| (machine, event)));
         }
+        events.retain(|(machine, _)| *machine != EDGE);
         events
     }
 }

@@ -1,0 +1,4 @@
+//! The fuzz target `router_leaf`.
+#![no_main]
+
+jetwake_fuzz::target!(leaves::input);
