@@ -9,8 +9,8 @@ mod tripwire;
 use std::time::Duration;
 
 use async_nats::jetstream::{self, kv, object_store};
-use futures_util::StreamExt;
 use futures_util::future::join_all;
+use futures_util::{FutureExt, StreamExt};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
@@ -129,15 +129,23 @@ async fn a_stream_with_more_gaps_than_a_response_lists_is_compared() {
     for _ in 0..21 {
         join_all((0..1_000).map(|_| fill(&client, "orders.purged", 1))).await;
     }
-    let last = fill(&client, "orders.kept", 3).await;
+    let last = fill(&client, "orders.kept", 9).await;
     sides.old.call("STREAM.PURGE.ORDERS", json!({ "filter": "orders.purged" })).await;
     sides.run("mirror").await.succeeds();
     for sequence in [2, last] {
         sides.old.call("STREAM.MSG.DELETE.ORDERS", json!({ "seq": sequence })).await;
     }
+    // What is deleted after the last comparison must be found without reading all messages again.
+    let stopped = Stopped::at(&sides, "switch ORDERS", "jetwake-move.config").await;
+    let scans = client.subscribe("$JS.API.CONSUMER.MSG.NEXT.>").await;
+    let mut scans = scans.expect("a subscription");
+    for sequence in [1, last - 6, last - 5, last - 2] {
+        sides.old.call("STREAM.MSG.DELETE.ORDERS", json!({ "seq": sequence })).await;
+    }
     let contents = sides.old.contents("ORDERS").await;
-    sides.run("switch ORDERS").await.succeeds();
-    assert_eq!((contents.0, contents.1.len()), (21_006, 4));
+    stopped.go_on().await.succeeds();
+    assert!(scans.next().now_or_never().is_none());
+    assert_eq!((contents.0, contents.1.len()), (21_012, 6));
     assert_eq!(sides.new.contents("ORDERS").await, contents);
 }
 
@@ -476,7 +484,7 @@ async fn a_pause_that_fails_gives_the_subjects_back() {
         sides.signal_new(Signal::CONT);
     };
     let (ended, ()) = tokio::join!(stopped.go_on(), publisher);
-    ended.fails(1, "old serves the stream: the mirror has not caught up within --max-pause 300ms");
+    ended.fails(1, "old serves the stream: the mirror has not caught up and been compared within --max-pause 300ms");
 
     let stopped = Stopped::at(&sides, "switch ORDERS --max-pause 60s", in_pause).await;
     stopped.interrupt();
@@ -488,6 +496,23 @@ async fn a_pause_that_fails_gives_the_subjects_back() {
     stopped.go_on().await.fails(1, "old serves the stream: STREAM.UPDATE.ORDERS on new");
     assert_eq!(fill(&client, "orders.new", 1).await, 2);
     assert_eq!(sides.old.config("ORDERS").await, config);
+}
+
+#[tokio::test]
+async fn a_pause_is_ended_without_the_new_side() {
+    let Some(mut sides) = Sides::start(1).await else { return };
+    let client = sides.old_client().await;
+    sides.old.create(orders(1)).await;
+    sides.old.declare("ORDERS", "C", json!({})).await;
+    let config = sides.old.config("ORDERS").await;
+    Stopped::at(&sides, "switch ORDERS --copy", "Nats-Expected-Last-Sequence").await.kill().await;
+    sides.run("reclaim ORDERS").await.fails(1, "new responds, so run undo");
+    sides.kill(1);
+    sides.run("reclaim ORDERS").await.succeeds();
+    assert_eq!(sides.old.config("ORDERS").await, config);
+    assert_eq!(fill(&client, "orders.new", 1).await, 1);
+    assert_eq!(consume(&client, "ORDERS", "C", 1).await, [1]);
+    sides.run("reclaim ORDERS").await.fails(1, "it is not in a switch to new");
 }
 
 #[tokio::test]
@@ -531,7 +556,7 @@ async fn the_status_names_a_stream_that_does_not_respond() {
     for (name, server) in [("KEPT", "s0"), ("LOST", "s2")] {
         sides.old.create(json!({ "name": name, "placement": { "tags": [server] } })).await;
     }
-    sides.kill_old(2);
+    sides.kill(2);
     let has_leader = async || sides.old.ask("STREAM.NAMES", Value::Null).await;
     eventually("a meta leader", has_leader).await;
     let status = sides.run("status").await.succeeds();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::moving::{Move, SwitchOptions};
+use crate::moving::{Move, SwitchOptions, reclaim};
 use clap::{Args, Subcommand};
 
 use super::nats_access::NatsArguments;
@@ -50,6 +50,12 @@ enum MoveStep {
     Sweep,
     /// Drop a stream's mirror or, after its switch, move it back with everything written since.
     Undo(SwitchArguments),
+    /// End a stream's pause while the new cluster is down. What that has stored since is left behind.
+    Reclaim {
+        /// The stream.
+        #[arg(value_parser = name)]
+        stream: String,
+    },
     /// Delete the retired copy that a switch or undo has left.
     Finish {
         /// The stream.
@@ -124,15 +130,20 @@ pub(super) fn run(arguments: MoveArguments) -> Result<(), Failure> {
     }
     let access = nats.required()?;
     block_on(async {
-        let sides = Move::connect(&access, from, to).await?;
+        let sides = async || Move::connect(&access, from.clone(), to.clone()).await;
         Ok(match step {
-            MoveStep::Status => sides.status().await,
-            MoveStep::Mirror { streams } => sides.mirror(streams).await,
-            MoveStep::Switch(switch) => sides.switch(&switch.stream, switch.options()).await,
-            MoveStep::Mappings => sides.mappings().await,
-            MoveStep::Sweep => sides.sweep().await,
-            MoveStep::Undo(undo) => sides.undo(&undo.stream, undo.options()).await,
-            MoveStep::Finish { stream, end_pulls } => sides.finish(&stream, end_pulls).await,
+            MoveStep::Status => sides().await?.status().await,
+            MoveStep::Mirror { streams } => sides().await?.mirror(streams).await,
+            MoveStep::Switch(switch) => {
+                sides().await?.switch(&switch.stream, switch.options()).await
+            }
+            MoveStep::Mappings => sides().await?.mappings().await,
+            MoveStep::Sweep => sides().await?.sweep().await,
+            MoveStep::Undo(undo) => sides().await?.undo(&undo.stream, undo.options()).await,
+            MoveStep::Reclaim { stream } => reclaim(&access, from, to, &stream).await,
+            MoveStep::Finish { stream, end_pulls } => {
+                sides().await?.finish(&stream, end_pulls).await
+            }
         }?)
     })
 }

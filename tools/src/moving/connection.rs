@@ -11,12 +11,11 @@ use super::side::{PATIENCE, Side};
 /// ends a leaf connection at a larger message than its own `max_payload`, and a mirror would repeat
 /// that without end. No request reveals the limit.
 pub(super) async fn check_payload(target: &Side) -> Result<()> {
-    let server = target.client.server_info();
-    if server.domain.as_ref() == Some(&target.domain) {
+    if target.is_connected() {
         return Ok(());
     }
     // As a header, because an advisory would repeat a body.
-    let (mut headers, size) = (HeaderMap::new(), server.max_payload);
+    let (mut headers, size) = (HeaderMap::new(), target.client.server_info().max_payload);
     let frame = "NATS/1.0\r\nPadding: \r\n\r\n".len();
     headers.insert("Padding", "x".repeat(size.saturating_sub(frame)));
     let request = Request::new().headers(headers).timeout(Some(PATIENCE));

@@ -19,8 +19,6 @@ use super::side::{Side, unless};
 const HELD: &str = "2200-01-01T00:00:00Z";
 /// The number of consumers that are handled at a time.
 const WINDOW: usize = 32;
-/// The API level that has `CONSUMER.RESET`.
-const RESET_LEVEL: u64 = 4;
 
 pub(super) fn is_held(consumer: &ConsumerInfo) -> bool {
     text(&consumer.config, "pause_until") == HELD
@@ -58,7 +56,7 @@ async fn pause(side: &Side, stream: &str, name: &str, until: &Value) -> Result<(
 pub(super) async fn prepare(route: Route<'_>) -> Result<()> {
     let Route { stream, origin, target } = route;
     let consumers = movable(origin, stream).await?;
-    if !consumers.is_empty() && target.level < RESET_LEVEL {
+    if !consumers.is_empty() && !target.can_reset() {
         bail!("{} cannot position consumers: it needs nats-server 2.14", target.domain);
     }
     for existing in movable(target, stream).await?.iter().filter(|existing| !is_held(existing)) {
@@ -115,7 +113,7 @@ async fn final_position(route: Route<'_>, name: &str) -> Result<u64> {
     let consumer = route.origin.consumer(route.stream, name).await?;
     match known_position(&consumer) {
         Some(position) => Ok(position),
-        None if route.origin.level < RESET_LEVEL => Ok(1),
+        None if !route.origin.can_reset() => Ok(1),
         None => {
             let reset = format!("CONSUMER.RESET.{}.{name}", route.stream);
             let response: Value = route.origin.call(&reset, &Value::Null).await?;

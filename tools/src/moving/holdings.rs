@@ -22,7 +22,7 @@ pub(super) struct Sequences(Vec<Range<u64>>);
 
 impl Sequences {
     /// Adds a range above all others.
-    fn push(&mut self, range: Range<u64>) {
+    pub(super) fn push(&mut self, range: Range<u64>) {
         match self.0.last_mut() {
             _ if range.is_empty() => {}
             Some(last) if last.end == range.start => last.end = range.end,
@@ -77,8 +77,7 @@ pub(super) struct Holdings {
 
 pub(super) async fn read(side: &Side, stream: &str) -> Result<Holdings> {
     let mut state = side.stream(stream).await?.state;
-    let span = state.last_seq.saturating_add(1).saturating_sub(state.first_seq);
-    if state.messages > 0 && (1..=MAX_LISTED).contains(&span.saturating_sub(state.messages)) {
+    if (1..=MAX_LISTED).contains(&gaps(&state)) {
         let request = json!({ "deleted_details": true });
         state = side.call::<StreamInfo>(&format!("STREAM.INFO.{stream}"), &request).await?.state;
     }
@@ -87,6 +86,16 @@ pub(super) async fn read(side: &Side, stream: &str) -> Result<Holdings> {
         None => scan(side, stream, &state).await.context("listing its messages")?,
     };
     Ok(Holdings { held, last: state.last_seq })
+}
+
+fn gaps(state: &StreamState) -> u64 {
+    let span = state.last_seq.saturating_add(1).saturating_sub(state.first_seq);
+    if state.messages == 0 { 0 } else { span.saturating_sub(state.messages) }
+}
+
+/// Whether [`read`] takes a time that grows with the stream.
+pub(super) fn needs_scan(state: &StreamState) -> bool {
+    gaps(state) > MAX_LISTED
 }
 
 /// The sequences of a state, if it lists all its gaps.
@@ -104,15 +113,20 @@ fn listed(state: &mut StreamState) -> Option<Sequences> {
     (held.count() == state.messages).then_some(held)
 }
 
-/// Finds the sequences by reading the headers of all messages.
-async fn scan(side: &Side, stream: &str, state: &StreamState) -> Result<Sequences> {
+/// Creates a consumer of all messages' headers, which ends by itself.
+pub(super) async fn reader(side: &Side, stream: &str) -> Result<ConsumerInfo> {
     // The stream's `consumer_limits` must not supply a `max_ack_pending`, which needs acks.
     let config = json!({
         "deliver_policy": "all", "ack_policy": "none", "headers_only": true, "mem_storage": true,
         "max_ack_pending": -1,
     });
     let request = json!({ "stream_name": stream, "config": config });
-    let consumer: ConsumerInfo = side.call(&format!("CONSUMER.CREATE.{stream}"), &request).await?;
+    side.call(&format!("CONSUMER.CREATE.{stream}"), &request).await
+}
+
+/// Finds the sequences by reading the headers of all messages.
+async fn scan(side: &Side, stream: &str, state: &StreamState) -> Result<Sequences> {
+    let consumer = reader(side, stream).await?;
     let next = side.subject(&format!("CONSUMER.MSG.NEXT.{stream}.{}", consumer.name));
     let inbox = side.client.new_inbox();
     let mut deliveries = side.client.subscribe(inbox.clone()).await?;

@@ -45,6 +45,18 @@ pub(super) struct StreamInfo {
     pub(super) mirror: Option<LinkInfo>,
     #[serde(default)]
     pub(super) sources: Vec<LinkInfo>,
+    pub(super) cluster: Option<ClusterInfo>,
+}
+
+#[derive(Deserialize)]
+pub(super) struct ClusterInfo {
+    #[serde(default)]
+    replicas: Vec<Follower>,
+}
+
+#[derive(Deserialize)]
+struct Follower {
+    current: bool,
 }
 
 impl StreamInfo {
@@ -58,6 +70,13 @@ impl StreamInfo {
 
     pub(super) fn is_sealed(&self) -> bool {
         field(&self.config, "sealed") == true
+    }
+
+    /// Whether most of its configured replicas are up to date.
+    pub(super) fn has_current_majority(&self) -> bool {
+        let followers = self.cluster.iter().flat_map(|cluster| &cluster.replicas);
+        let current = 1 + followers.filter(|follower| follower.current).count() as u64;
+        2 * current > limit(&self.config, "num_replicas").unwrap_or(1)
     }
 
     /// Whether it mirrors or sources a stream of its own domain.

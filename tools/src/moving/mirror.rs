@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::config::{self, CREATED};
-use super::info::{StreamInfo, text};
+use super::info::{StreamInfo, limit, text};
 use super::progress::Progress;
 use super::{Route, reconcile};
 
@@ -30,7 +30,17 @@ pub(super) async fn start(route: Route<'_>, origin: &StreamInfo) -> Result<()> {
         }
         delete(route).await?;
     }
-    route.target.order(&format!("STREAM.CREATE.{}", route.stream), &json!(config)).await
+    let create = format!("STREAM.CREATE.{}", route.stream);
+    if !route.target.is_connected() || limit(&config, "num_replicas") <= Some(1) {
+        return route.target.order(&create, &json!(config)).await;
+    }
+    // Only the leader of a new mirror on nats-server skips to the origin's first sequence. Followers
+    // fail for good if a gap comes next, so they join when the mirror has started.
+    let mut single = config.clone();
+    single.insert("num_replicas".into(), 1.into());
+    route.target.order(&create, &json!(single)).await?;
+    reach(route, origin.state.first_seq.min(origin.state.last_seq)).await?;
+    route.target.update(&config).await
 }
 
 /// Deletes the target's copy, and the consumer for which an interest stream would keep every message.
@@ -57,8 +67,18 @@ pub(super) fn is_mirror_of(copy: &StreamInfo, origin: &StreamInfo) -> bool {
 /// Waits until the lag is small and the mirror has the origin's messages. Returns the sequence reached.
 pub(super) async fn catch_up(route: Route<'_>) -> Result<u64> {
     follow(route).await?;
+    await_replicas(route).await?;
     reconcile::check_missing(route, reconcile::trim(route).await?.missing).await?;
     follow(route).await
+}
+
+async fn await_replicas(route: Route<'_>) -> Result<()> {
+    let deadline = Instant::now() + FAILED;
+    while !route.target.stream(route.stream).await?.has_current_majority() {
+        ensure!(Instant::now() < deadline, "the mirror's replicas have not caught up");
+        sleep(STALLED).await;
+    }
+    Ok(())
 }
 
 async fn follow(route: Route<'_>) -> Result<u64> {

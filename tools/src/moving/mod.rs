@@ -6,6 +6,7 @@
 //! `stage.rs` reads it, so every command can be killed and repeated. The way back is the same move
 //! with the sides exchanged.
 
+mod bisect;
 mod config;
 mod connection;
 mod consumers;
@@ -29,7 +30,7 @@ mod switch;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use async_nats::{Event, ServerError};
+use async_nats::{Client, Event, ServerError};
 
 use crate::transport::nats::NatsAccess;
 use progress::{say, warn};
@@ -70,16 +71,7 @@ pub(crate) struct Move {
 impl Move {
     /// Connects, and checks that both domains respond.
     pub(crate) async fn connect(access: &NatsAccess, from: String, to: String) -> Result<Self> {
-        // A request that is not permitted only times out, so this is the sole sign of the cause.
-        let on_event = |event: &Event| {
-            if let Event::ServerError(ServerError::Other(why)) = event {
-                warn(why);
-            }
-        };
-        let client = access.connect("jetwake move", on_event).await?;
-        // Only the old servers show their limits and their mappings.
-        let is_on_new = client.server_info().domain.as_ref() == Some(&to);
-        ensure!(!is_on_new, "this is a server of {to}: connect to a server of {from}");
+        let client = connect(access, &from, &to).await?;
         Ok(Self {
             from: Side::find(client.clone(), from).await?,
             to: Side::find(client, to).await?,
@@ -154,6 +146,36 @@ impl Move {
     pub(crate) async fn finish(&self, stream: &str, may_end_pulls: bool) -> Result<()> {
         finish_one(self.route(stream), may_end_pulls).await.context(stream.to_owned())
     }
+}
+
+async fn connect(access: &NatsAccess, from: &str, to: &str) -> Result<Client> {
+    // A request that is not permitted only times out, so this is the sole sign of the cause.
+    let on_event = |event: &Event| {
+        if let Event::ServerError(ServerError::Other(why)) = event {
+            warn(why);
+        }
+    };
+    let client = access.connect("jetwake move", on_event).await?;
+    // Only the old servers show their limits and their mappings.
+    let is_on_new = client.server_info().domain.as_deref() == Some(to);
+    ensure!(!is_on_new, "this is a server of {to}: connect to a server of {from}");
+    Ok(client)
+}
+
+/// Ends a stream's pause while the new side is down, which may or may not have promoted its copy.
+pub(crate) async fn reclaim(
+    access: &NatsAccess,
+    from: String,
+    to: String,
+    stream: &str,
+) -> Result<()> {
+    let client = connect(access, &from, &to).await?;
+    let origin = Side::find(client.clone(), from).await?;
+    let is_down = Side::find(client.clone(), to.clone()).await.is_err();
+    ensure!(is_down, "{to} responds, so run undo");
+    let target = Side { client, domain: to, level: 0 };
+    let route = Route { stream, origin: &origin, target: &target };
+    switch::reclaim(route).await.context(stream.to_owned())
 }
 
 async fn mirror_one(route: Route<'_>) -> Result<()> {

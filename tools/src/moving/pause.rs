@@ -89,7 +89,8 @@ async fn copy_rest(route: Route<'_>, options: SwitchOptions) -> Result<u64> {
         settle(route).await
     };
     let limit = humantime::format_duration(options.max_pause);
-    let too_long = || format!("the mirror has not caught up within --max-pause {limit}");
+    let too_long =
+        || format!("the mirror has not caught up and been compared within --max-pause {limit}");
     timeout(options.max_pause, mirrored).await.ok().with_context(too_long)?
 }
 

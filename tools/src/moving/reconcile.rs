@@ -9,13 +9,15 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::holdings::{self, Sequences};
-use super::info::{Refusal, StreamInfo, field, limit};
+use super::info::{Refusal, StreamInfo, StreamState, field, limit};
 use super::progress::Progress;
-use super::side::PATIENCE;
-use super::{Route, config};
+use super::side::{PATIENCE, unless};
+use super::{Route, bisect, config};
 
 /// The number of requests that are under way at a time.
 const WINDOW: usize = 256;
+/// The number of searches by counting, after which all messages are compared.
+const MAX_ROUNDS: usize = 8;
 /// The time by which the two sides may differ in expiring a message.
 const SKEW: Duration = Duration::from_secs(2);
 
@@ -36,8 +38,7 @@ pub(super) async fn trim(route: Route<'_>) -> Result<Comparison> {
     let end = copy.last.saturating_add(1);
     let start = origin.held.first().unwrap_or(end).min(end);
     if copy.held.first().is_some_and(|first| first < start) {
-        let purge = format!("STREAM.PURGE.{}", route.stream);
-        route.target.order(&purge, &json!({ "seq": start })).await?;
+        purge_before(route, start).await?;
     }
     delete(route, &copy.held.within(start..end).without(&origin.held)).await?;
     Ok(Comparison {
@@ -132,14 +133,53 @@ pub(super) async fn settle(
         ours.last_seq,
         theirs.last_seq
     );
-    let has_same_size = (ours.first_seq, ours.messages) == (theirs.first_seq, theirs.messages);
-    // Under this limit, a deleted message that the copy still has can displace an older one.
+    // Under this limit, a deleted message that the copy still has can displace an older one. Other
+    // limits remove the first message, so the sizes show whether the copy lacks any.
     let may_differ_within = limit(&origin.config, "max_msgs_per_subject") > Some(1)
         && field(&origin.config, "deny_delete") != true;
-    if has_same_size && !may_differ_within {
-        return Ok(());
+    if !may_differ_within {
+        if have_same_size(ours, theirs) {
+            return Ok(());
+        }
+        let can_count = route.origin.can_reset() && route.target.can_reset();
+        if holdings::needs_scan(theirs) && can_count && trim_by_counts(route).await? {
+            return Ok(());
+        }
     }
     check_missing(route, trim(route).await?.missing).await
+}
+
+fn have_same_size(one: &StreamState, other: &StreamState) -> bool {
+    (one.first_seq, one.messages) == (other.first_seq, other.messages)
+}
+
+/// Like [`trim`], in a time that grows only with the difference. Returns whether none is left.
+async fn trim_by_counts(route: Route<'_>) -> Result<bool> {
+    let mut origin = route.origin.stream(route.stream).await?.state;
+    // The origin may go on removing messages meanwhile.
+    for _ in 0..MAX_ROUNDS {
+        purge_before(route, origin.first_seq).await?;
+        let span = origin.first_seq..origin.last_seq.saturating_add(1);
+        // A search that outlasts its idle consumers has too much to find.
+        let found = unless(Refusal::NO_CONSUMER, bisect::surplus(route, span).await)?;
+        let Some(surplus) = found else { break };
+        delete(route, &surplus).await?;
+        let copy = route.target.stream(route.stream).await?.state;
+        origin = route.origin.stream(route.stream).await?.state;
+        if have_same_size(&copy, &origin) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+async fn purge_before(route: Route<'_>, sequence: u64) -> Result<()> {
+    // Nothing precedes sequence 1, and a purge to sequence 0 would remove everything.
+    if sequence > 1 {
+        let purge = format!("STREAM.PURGE.{}", route.stream);
+        route.target.order(&purge, &json!({ "seq": sequence })).await?;
+    }
+    Ok(())
 }
 
 /// Raises the copy's last sequence over messages that the origin removed before they were copied.

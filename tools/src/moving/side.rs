@@ -37,6 +37,16 @@ impl Side {
         Ok(side)
     }
 
+    /// Whether the command's own server belongs to it.
+    pub(super) fn is_connected(&self) -> bool {
+        self.client.server_info().domain.as_ref() == Some(&self.domain)
+    }
+
+    /// Whether it has `CONSUMER.RESET`.
+    pub(super) const fn can_reset(&self) -> bool {
+        self.level >= 4
+    }
+
     /// The prefix of the API's subjects.
     pub(super) fn prefix(&self) -> String {
         format!("$JS.{}.API", self.domain)

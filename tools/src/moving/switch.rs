@@ -1,8 +1,8 @@
 //! Takes a stream from any stage to the side on which it is wanted.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
-use super::config::{self, FROM, RESTORED};
+use super::config::{self, FROM, RESTORED, TO};
 use super::info::text;
 use super::progress::{say, warn};
 use super::signals::Signals;
@@ -142,6 +142,22 @@ async fn cancel(route: Route<'_>, stage: Stage) -> Result<()> {
         consumers::release(route).await?;
     }
     say(format!("{}: is on {}, without a copy", route.stream, route.origin.domain));
+    Ok(())
+}
+
+/// Like [`cancel`] in the pause, without the target.
+pub(super) async fn reclaim(route: Route<'_>) -> Result<()> {
+    let Route { stream, origin, target } = route;
+    let retired = origin.stream(stream).await?;
+    let is_in_switch = retired.metadata(TO) == Some(&target.domain) && !retired.is_sealed();
+    ensure!(is_in_switch, "it is not in a switch to {}", target.domain);
+    pause::restore_origin(route, &config::own(&retired)?).await?;
+    say(format!("{stream}: is on {}", origin.domain));
+    warn(format!(
+        "{stream}: {} may have taken its subjects too: start it without the leaf connection, and \
+         delete its copy",
+        target.domain
+    ));
     Ok(())
 }
 

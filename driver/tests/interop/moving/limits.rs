@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::clients::{consume, fill, publish};
+use super::clients::{Ledger, consume, fill, publish};
 use super::sides::Sides;
 use super::tripwire::Stopped;
 use crate::support::assert_contains;
@@ -80,6 +80,19 @@ async fn a_stream_whose_messages_expire_all_the_time_is_switched() {
         tokio::join!(sides.run(verb), publisher()).0.succeeds();
     }
     assert_eq!(fill(&client, "S", 1).await, 601);
+}
+
+#[tokio::test]
+async fn a_replicated_stream_whose_first_message_is_always_replaced_moves_back() {
+    let Some(sides) = Sides::start(3).await else { return };
+    let (client, mut ledger) = (sides.old_client().await, Ledger::default());
+    sides.old.create(json!({ "name": "S", "max_msgs_per_subject": 1, "num_replicas": 3 })).await;
+    let config = sides.old.config("S").await;
+    for _ in 0..4 {
+        sides.run("switch S").await.succeeds();
+        ledger.during(&client, "S", sides.run("undo S")).await.succeeds();
+        assert_eq!(sides.old.config("S").await, config);
+    }
 }
 
 #[tokio::test]

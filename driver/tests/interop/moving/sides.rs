@@ -193,7 +193,7 @@ impl Sides {
         eventually("the new side", async || self.new.ask("STREAM.NAMES", Value::Null).await).await;
     }
 
-    pub(super) fn kill_old(&mut self, index: usize) {
+    pub(super) fn kill(&mut self, index: usize) {
         self.processes.kill(index);
     }
 
