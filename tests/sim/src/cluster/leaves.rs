@@ -81,9 +81,10 @@ impl Cluster {
             plan.use_memory(&mut driver.dice);
         }
         let mut clients = Clients::new(plan, setup.client_interval * 4, &mut server, dice.fork());
-        // The consumers of other streams are on all their servers.
+        // A watch is in memory too. The consumers of other streams are on all their servers.
         let mut own_dice = Dice::new(dice.clone().bits().rotate_left(17));
-        if is_routed && clients.plan.streams[0]["retention"] == "limits" && own_dice.chance(600_000)
+        let may_watch = is_routed && driver.recovers;
+        if may_watch && clients.plan.streams[0]["retention"] == "limits" && own_dice.chance(600_000)
         {
             clients.watcher = Some(Watcher::new(own_dice, &mut server));
         }
