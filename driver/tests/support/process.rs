@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError, channel};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use super::{PATIENCE, tempdir, wait_for};
 
@@ -66,8 +66,14 @@ impl Process {
         line.strip_prefix("listening on ").expect(&line).to_owned()
     }
 
+    /// After `STOP`, waits until all threads have stopped. On a busy machine they run on for a while.
     pub(crate) fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).expect("the process runs");
+        let pid = Pid::from_child(&self.child);
+        kill_process(pid, signal).expect("the process runs");
+        if signal == Signal::STOP {
+            let states = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            waitid(WaitId::Pid(pid), states).expect("the process is a child");
+        }
     }
 
     /// Waits until it exits by itself, and returns its exit code.

@@ -71,7 +71,7 @@ enum MoveStep {
 
 #[derive(Args)]
 struct SwitchArguments {
-    /// The stream. A bucket is KV_<bucket>, and an object store OBJ_<bucket>.
+    /// The stream. The bucket B is the stream KV_B, and the object store B is OBJ_B.
     #[arg(value_parser = name)]
     stream: String,
 

@@ -17,6 +17,8 @@ async fn waiting_pull(sides: &Sides, client: &Client, request: Value) -> Subscri
     let inbox = client.new_inbox();
     let responses = client.subscribe(inbox.clone()).await.expect("a subscription");
     let subject = "$JS.old.API.CONSUMER.MSG.NEXT.ORDERS.C";
+    // The client's server may not know a new consumer's subscription yet. A malformed pull takes nothing.
+    eventually("the consumer's refusal", async || client.request(subject, "{".into()).await).await;
     client.publish_with_reply(subject, inbox, request.to_string().into()).await.expect("a pull");
     let info = async || sides.old.call("CONSUMER.INFO.ORDERS.C", Value::Null).await;
     eventually("a waiting pull", async || info().await["num_waiting"] == 1).await;
