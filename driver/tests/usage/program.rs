@@ -76,6 +76,23 @@ fn every_command_has_help() {
 }
 
 #[test]
+fn the_help_has_the_manuals_cluster_and_a_purpose_for_each_command() {
+    let help = jetwake(&["--help"]).run().succeeds();
+    let (list, rest) = help.split_once("on one machine:\n").expect("an example");
+    let (example, purposes) = rest.split_once("\n\n").expect("a table");
+    for line in example.lines() {
+        assert_contains(include_str!("../../../docs/cluster.md"), line.trim());
+    }
+    let names = list.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    let names = Vec::from_iter(names.filter(|name| name.starts_with(char::is_lowercase)));
+    assert_eq!(names[0], "serve");
+    for name in names.into_iter().filter(|name| !["jetwake", "completions", "help"].contains(name))
+    {
+        assert!(purposes.split([' ', ',', '\n']).any(|word| word == name), "{name}");
+    }
+}
+
+#[test]
 fn the_settings_that_the_help_shows_run() {
     let help = jetwake(&["node", "--help"]).run().succeeds();
     let (_, example) = help.split_once("is the home directory:\n").expect("an example");

@@ -53,7 +53,7 @@ use log::{LogArguments, LogFormat};
 /// Maximum bytes of the error that ends the program; it can quote input of any length.
 const MAX_ERROR_BYTES: usize = 16 * 1024;
 
-/// Replicated message streams, using the cluster protocols of NATS JetStream.
+/// A NATS server whose JetStream acknowledges a message only once a quorum has it on disk.
 #[derive(Parser)]
 #[command(name = "jetwake", version, max_term_width = 100, after_help = FIRST_STEPS)]
 struct CommandLine {
@@ -68,44 +68,46 @@ const FIRST_STEPS: &str = "\
 Start a durable JetStream for NATS clients on 127.0.0.1:4222:
   jetwake serve
 
-Start a three-node cluster for jetwake's own client on one machine:
-  jetwake certify --dir certs n1 n2 n3 --client me
-  jetwake node --name n1 --listen 127.0.0.1:4101 --dir data/n1 --stream 'ORDERS=orders.>' \\
-      --peer n2=127.0.0.1:4102 --peer n3=127.0.0.1:4103 \\
-      --ca certs/ca.pem --certificate certs/n1.pem --key certs/n1.key
-  (start n2 and n3 in the same way)
-  export JETWAKE_NODES=n1=127.0.0.1:4101,n2=127.0.0.1:4102,n3=127.0.0.1:4103
-  export JETWAKE_CA=certs/ca.pem JETWAKE_CERTIFICATE=certs/me.pem JETWAKE_KEY=certs/me.key
-  jetwake pub  ORDERS orders.new 'first order'
-  jetwake get  ORDERS
-  jetwake info ORDERS";
+Start a cluster of three on one machine:
+  ROUTES=nats://127.0.0.1:6221
+  jetwake serve --name n1 --port 4222 --cluster 127.0.0.1:6221 --routes $ROUTES &
+  jetwake serve --name n2 --port 4223 --cluster 127.0.0.1:6222 --routes $ROUTES &
+  jetwake serve --name n3 --port 4224 --cluster 127.0.0.1:6223 --routes $ROUTES &
+
+The commands by their purpose:
+  Run a server             serve, certify, demo
+  Come from nats-server    import, move
+  Repair a cluster         check, declare-restore, rescue, peer, fork
+  Test and debug           sim, replay
+  Inspect nats-servers     tap, shadow, adopt, decode
+  Use jetwake's protocol   node, pub, get, info";
 
 #[derive(Subcommand)]
 enum Command {
     Serve(Box<serve::ServeArguments>),
+    Certify(certify::CertifyArguments),
+    Demo(demo::DemoArguments),
     Import(import::ImportArguments),
     #[cfg(feature = "nats")]
     Move(Box<moving::MoveArguments>),
-    Demo(demo::DemoArguments),
-    Node(Box<node::NodeArguments>),
-    Pub(publish::PublishArguments),
-    Get(get::GetArguments),
-    Info(info::InfoArguments),
-    Peer(peer::PeerArguments),
-    Rescue(rescue::RescueArguments),
-    #[cfg(feature = "nats")]
-    Adopt(Box<adopt::AdoptArguments>),
-    Certify(certify::CertifyArguments),
     Check(check::CheckArguments),
     DeclareRestore(declare_restore::DeclareRestoreArguments),
+    Rescue(rescue::RescueArguments),
+    Peer(peer::PeerArguments),
     Fork(fork::ForkArguments),
-    Replay(replay::ReplayArguments),
     Sim(sim::SimArguments),
-    Decode(crate::decode::DecodeArguments),
+    Replay(replay::ReplayArguments),
     #[cfg(feature = "nats")]
     Tap(tap::TapArguments),
     #[cfg(feature = "nats")]
     Shadow(Box<shadow::ShadowArguments>),
+    #[cfg(feature = "nats")]
+    Adopt(Box<adopt::AdoptArguments>),
+    Decode(crate::decode::DecodeArguments),
+    Node(Box<node::NodeArguments>),
+    Pub(publish::PublishArguments),
+    Get(get::GetArguments),
+    Info(info::InfoArguments),
     Completions(completions::CompletionsArguments),
 }
 

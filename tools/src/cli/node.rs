@@ -115,7 +115,7 @@ pub(super) struct NodeArguments {
 
     /// A limit, such as message=64KiB, stored_bytes=-1 (unlimited) or batch_time=5s (may be
     /// repeated). K, M and G are powers of 1000; KB, MB and GB, like KiB, MiB and GiB, are powers
-    /// of 1024. docs/configuration.md lists all limits.
+    /// of 1024. docs/limits.md lists all limits.
     #[arg(long = "limit", value_name = "NAME=VALUE", value_parser = limit)]
     limits: Vec<(String, toml::Value)>,
 

@@ -57,6 +57,9 @@ fn errors_name_the_line_and_the_key_but_no_secret() {
     let (deep, routes) = (format!("a: {}", "[".repeat(9999)), "routes: ['jetwake=a:1', 'b:1']");
     let bomb: String = (1..30).map(|n| format!("v{n}: [$v{0}, $v{0}]\n", n - 1)).collect();
     for (text, expected) in [
+        ("jetstream { store_dirr: a }", "does not support this key: did you mean `store_dir`?"),
+        ("Lsiten: 1", "did you mean `listen`?"),
+        ("accounts { A { users: [{ user: a, pasword: secret }] } }", "did you mean `password`?"),
         ("port: 1\nmqtt { port: 80 }", "nats.conf:2: mqtt: `jetwake serve` does not support"),
         (
             "authorization { token: secret }\nauthorization { }",

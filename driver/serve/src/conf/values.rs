@@ -15,6 +15,8 @@ use crate::error::ServeError;
 type Result<T> = std::result::Result<T, ServeError>;
 
 const UNSUPPORTED: &str = "`jetwake serve` does not support this key";
+/// The most edits by which an unknown key may differ from the one that its error suggests.
+const MAX_TYPOS: usize = 2;
 
 /// The keys that keep someone out, by their kinds.
 const GUARDS: [&str; 11] = [
@@ -78,6 +80,8 @@ pub(super) struct Setting<'a> {
 pub(super) struct Block<'a> {
     prefix: String,
     entries: Vec<&'a (Key, Value)>,
+    /// The keys that the code has asked for, each followed by a space.
+    known: String,
     reading: &'a Reading,
 }
 
@@ -86,8 +90,9 @@ impl<'a> Setting<'a> {
         self.value.error(format!("{}: {why}", self.name))
     }
 
-    fn refuse_as_unsupported(&self) {
-        self.reading.faults.borrow_mut().push(self.error(UNSUPPORTED));
+    fn refuse_as_unsupported(&self, similar: Option<&str>) {
+        let hint = similar.map(|key| format!(": did you mean `{key}`?")).unwrap_or_default();
+        self.reading.faults.borrow_mut().push(self.error(format!("{UNSUPPORTED}{hint}")));
     }
 
     /// Accepts the setting with a warning in the log.
@@ -117,7 +122,12 @@ impl<'a> Setting<'a> {
             return Err(self.error("expected a block in braces"));
         };
         let prefix = if self.name.is_empty() { String::new() } else { format!("{}.", self.name) };
-        Ok(Block { prefix, entries: entries.iter().collect(), reading: self.reading })
+        Ok(Block {
+            prefix,
+            entries: entries.iter().collect(),
+            known: String::new(),
+            reading: self.reading,
+        })
     }
 
     /// The items of a list. Any other value is a list of one.
@@ -272,7 +282,7 @@ impl<'a> Block<'a> {
         };
         let is_named = |key: &str| names.split(' ').any(|it| key.eq_ignore_ascii_case(it));
         for (_, used) in self.rest().filter(|(key, setting)| is_named(key) && is_used(setting)) {
-            used.refuse_as_unsupported();
+            used.refuse_as_unsupported(None);
         }
         self.take_all(names);
     }
@@ -287,6 +297,7 @@ impl<'a> Block<'a> {
         names: &str,
         holds: impl Fn(&Setting<'a>) -> bool,
     ) -> Vec<Setting<'a>> {
+        self.known.extend([names, " "]);
         let is_named = |key: &Key| names.split(' ').any(|it| key.name.eq_ignore_ascii_case(it));
         let (found, rest): (Vec<_>, _) = self
             .entries
@@ -327,9 +338,18 @@ impl<'a> Block<'a> {
 
     /// Records a fault for each key that has not been taken.
     pub(super) fn finish(self) {
-        for (_, setting) in self.rest() {
-            setting.refuse_as_unsupported();
+        for (key, setting) in self.rest() {
+            setting.refuse_as_unsupported(self.nearest(key));
         }
+    }
+
+    /// The known key of which this one may be a misspelling.
+    fn nearest(&self, key: &str) -> Option<&str> {
+        let (key, most) = (key.to_lowercase(), (key.len() / 4).clamp(1, MAX_TYPOS));
+        let similar =
+            self.known.split_whitespace().filter(|it| it.len().abs_diff(key.len()) <= most);
+        let (typos, known) = similar.map(|it| (strsim::osa_distance(it, &key), it)).min()?;
+        (1..=most).contains(&typos).then_some(known)
     }
 
     fn setting(&self, (key, value): &'a (Key, Value)) -> Setting<'a> {
