@@ -126,7 +126,7 @@ fn batches_are_bounded_in_number_length_and_bytes() {
     // There is room for another now.
     pair.part("c", 1, "");
     let heavy = pair.publish_with("s.2", &fields("c", 2, ""), &"x".repeat(1000)).answer();
-    assert_eq!(heavy, error(400, 10199, text));
+    assert_eq!(heavy, error(400, 10199, "atomic publish batch is too large: 1000 bytes"));
     assert_eq!(pair.part("b", 2, COMMIT).commit(), batch_ack(2, "b", 2));
 }
 

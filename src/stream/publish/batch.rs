@@ -160,7 +160,7 @@ impl Batches {
             return Ok(batch);
         }
         if number != 1 && size > limits.batch_messages as u64 {
-            return Err(too_large_batch(limits.batch_messages));
+            return Err(too_large_batch(&limits.batch_messages));
         }
         if number != 1 {
             return Err(ApiError::ATOMIC_PUBLISH_INCOMPLETE_BATCH);
@@ -238,9 +238,13 @@ impl Batches {
             return Err(ApiError::ATOMIC_PUBLISH_TOO_MANY_INFLIGHT);
         }
         batch.bytes = batch.bytes.saturating_add(message.bytes());
-        if size > limits.batch_messages as u64 || batch.bytes > limits.batch_bytes.get() {
+        if size > limits.batch_messages as u64 {
             self.abandon(context, group, &id, "large");
-            return Err(too_large_batch(limits.batch_messages));
+            return Err(too_large_batch(&limits.batch_messages));
+        }
+        if batch.bytes > limits.batch_bytes.get() {
+            self.abandon(context, group, &id, "large");
+            return Err(too_large_batch(&format_args!("{} bytes", limits.batch_bytes.get())));
         }
         if end != End::BeforeThis {
             batch.messages.push(message);
@@ -382,6 +386,6 @@ impl Publisher<'_> {
     }
 }
 
-fn too_large_batch(max: usize) -> ApiError {
-    ApiError::ATOMIC_PUBLISH_TOO_LARGE_BATCH.with(&[("size", &max)])
+fn too_large_batch(limit: &dyn core::fmt::Display) -> ApiError {
+    ApiError::ATOMIC_PUBLISH_TOO_LARGE_BATCH.with(&[("size", limit)])
 }
