@@ -156,6 +156,9 @@ fn a_node_that_cannot_start_says_why() {
         std::fs::write(&file, text).expect("a file in it");
         jetwake(&["node", "--config", utf8(&file)]).run().fails(1, &expected);
     }
+    let commented = dir.path().join("stream.json");
+    std::fs::write(&commented, "// Orders\n{ \"name\": \"S\" }").expect("a file in it");
+    jetwake(&["node", "--config", utf8(&commented)]).run().fails(1, "stream.json: invalid JSON");
     let absent = jetwake(&["node", "--config", "absent.toml"]).run();
     absent.fails(1, "config file absent.toml: No such file");
 }

@@ -18,8 +18,9 @@ impl Sources {
     /// Reads a file. Relative paths in it start at its directory.
     pub(super) fn read(path: &Path) -> Result<Self, SettingsError> {
         let text = read_text(path)?;
-        // No TOML document starts with a brace.
-        if text.trim_start().starts_with('{') {
+        // No TOML document starts with a brace. In a file that is neither, the name selects the error.
+        let is_named_json = path.extension().is_some_and(|it| it.eq_ignore_ascii_case("json"));
+        if text.trim_start().starts_with('{') || (is_named_json && DeTable::parse(&text).is_err()) {
             let streams = vec![Stream::from_json(path, &text)?];
             return Ok(Self { streams, is_json: true, ..Self::default() });
         }
