@@ -15,6 +15,8 @@ await withPage(async (page) => {
   await shows("#verdict", "2 servers and 264 groups unavailable");
   await shows(".problem code", "jetwake rescue --confirm");
   await shows(".problem", "256 more");
+  await shows(".tile", "Consumers' lag–");
+  assert.doesNotMatch((await page.locator("main").textContent()) ?? "", /`/);
   assert.equal(await page.locator("#servers tbody tr").count(), 3);
 
   await page.locator("#streams summary").first().click();

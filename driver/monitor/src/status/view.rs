@@ -42,9 +42,11 @@ fn table(name: &str, mut rows: Vec<&Group>, options: &Value) -> Value {
     let figures = |it: &Group| it.figures.unwrap_or_default();
     let sum =
         |of: fn(Figures) -> u64| rows.iter().map(|it| of(figures(it))).fold(0, u64::saturating_add);
+    // Only a leader knows a consumer's lag.
+    let knows_lag = rows.is_empty() || rows.iter().any(|it| figures(it).lag.is_some());
     let totals = json!({
         "count": rows.len(), "messages": sum(|it| it.messages), "bytes": sum(|it| it.bytes),
-        "lag": sum(|it| it.lag.unwrap_or(0)), "unacked": sum(|it| it.unacked),
+        "lag": knows_lag.then(|| sum(|it| it.lag.unwrap_or(0))), "unacked": sum(|it| it.unacked),
         "rate": rows.iter().filter_map(|it| it.rate).reduce(|sum, rate| sum + rate),
     });
     let wanted = option("filter").trim().to_lowercase();
