@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use super::bed::{nats_tool, nsc_tool, upstream};
+use super::bed::{build, nats_tool, nsc_tool, upstream};
 use crate::support::{PROGRAM, Ports, ensure, tempdir, tree, utf8, wait_for};
 
 /// The line that the script prints after each block.
@@ -22,9 +22,13 @@ struct Block {
     output: String,
 }
 
-fn blocks(page: &str) -> Vec<Block> {
+fn read(page: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../docs/{page}.md"));
-    let (text, mut blocks) = (fs::read_to_string(path).unwrap(), Vec::<Block>::new());
+    fs::read_to_string(path).unwrap()
+}
+
+fn blocks(page: &str) -> Vec<Block> {
+    let (text, mut blocks) = (read(page), Vec::<Block>::new());
     let mut lines = text.lines();
     while let Some(line) = lines.next() {
         let Some((indent, language)) = line.split_once("```") else { continue };
@@ -128,8 +132,27 @@ fn run(blocks: &[Block], program: &Path) {
 }
 
 #[test]
-fn the_first_steps_lead_to_safe_publishing() {
-    follow(&["start", "publishing"]);
+fn the_first_steps_lead_to_publishing_consuming_and_copying() {
+    follow(&["start", "publishing", "consuming", "mirrors"]);
+}
+
+/// A module of the tests builds the program, so that Go reuses its packages.
+#[test]
+fn the_client_program_stores_each_order_once() {
+    if nats_tool().is_none() {
+        return;
+    }
+    let (page, dir) = (read("client"), tempdir());
+    let (source, _) = page.split_once("```go\n").unwrap().1.split_once("```").unwrap();
+    let main = dir.path().join("main.go");
+    fs::write(&main, source).unwrap();
+    let program = build("publisher", "go.mod", utf8(&main), "invoices");
+    let mut steps = blocks("start");
+    for Block { commands, output } in blocks("client") {
+        assert!(commands.ends_with("go run .\n"), "{commands}");
+        steps.push(Block { commands: format!("'{}'\n", utf8(&program)), output });
+    }
+    run(&steps, Path::new(PROGRAM));
 }
 
 #[test]
