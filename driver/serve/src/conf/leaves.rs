@@ -97,8 +97,8 @@ fn authorization(setting: &Setting<'_>, own: &mut LeafListener) -> Result<()> {
     }
     for item in users {
         let mut user = item.block()?;
-        let credentials =
-            credentials(&item, &mut user)?.ok_or_else(|| item.error("expected a user"))?;
+        let credentials = credentials(&item, &mut user)?
+            .ok_or_else(|| user.lacks("user username", &item, "expected a user"))?;
         own.logins.push(Login { account: account(&mut user)?, ..credentials.into() });
         refuse_if_on(&mut user, "proxy_required", NO_PROXIES)?;
         user.finish();

@@ -36,7 +36,8 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<bool> {
         return Err(list.error("expected at least one account"));
     }
     let resolver = top.take("resolver account_resolver accounts_resolver")?;
-    let resolver = resolver.ok_or_else(|| setting.error("expected a resolver too"))?;
+    let resolver =
+        resolver.ok_or_else(|| top.lacks("resolver", &setting, "expected a resolver too"))?;
     let full = read_resolver(resolver.note(&mut config.places, RESOLVER))?;
     if full.is_some() && trust.system_account.is_none() {
         return Err(resolver.error("expected a system_account, here or in the operator's JWT"));
@@ -111,9 +112,9 @@ fn read_resolver(setting: &Setting<'_>) -> Result<Option<FullResolver>> {
         block.finish();
         return Ok(None);
     } else if !kind.eq_ignore_ascii_case("full") {
-        return Err(setting.error(KINDS));
+        return Err(block.lacks("type", setting, KINDS));
     }
-    let dir = block.take("dir")?.ok_or_else(|| setting.error("expected a dir"))?;
+    let dir = block.take("dir")?.ok_or_else(|| block.lacks("dir", setting, "expected a dir"))?;
     let mut full = FullResolver::new(path(&dir)?);
     block.set("allow_delete", &mut full.allow_delete, Setting::boolean)?;
     block.set("hard_delete", &mut full.hard_delete, Setting::boolean)?;

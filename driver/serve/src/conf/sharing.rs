@@ -53,7 +53,7 @@ fn kind<'a>(setting: &Setting<'_>, block: &mut Block<'a>) -> Result<(SharingKind
     match (block.take("stream")?, block.take("service")?) {
         (Some(stream), None) => Ok((SharingKind::Stream, stream)),
         (None, Some(service)) => Ok((SharingKind::Service, service)),
-        _ => Err(setting.error("expected either a stream or a service")),
+        _ => Err(block.lacks("stream service", setting, "expected either a stream or a service")),
     }
 }
 
@@ -117,7 +117,7 @@ fn import(setting: &Setting<'_>, names: AccountHashes<'_>) -> Result<Import> {
     let (kind, origin) = kind(setting, &mut block)?;
     let mut inner = origin.block()?;
     let (Some(account), Some(subject)) = (inner.take("account")?, inner.take("subject")?) else {
-        return Err(origin.error("expected an account and a subject"));
+        return Err(inner.lacks("account subject", &origin, "expected an account and a subject"));
     };
     inner.finish();
     let account = account.text()?;
@@ -158,7 +158,8 @@ fn mapping(source: &str, setting: &Setting<'_>, names: AccountHashes<'_>) -> Res
         let (Some(subject), Some(weight)) =
             (block.take("destination dest")?, block.take("weight")?)
         else {
-            return Err(item.error("expected a destination and a weight"));
+            let why = "expected a destination and a weight";
+            return Err(block.lacks("destination dest weight", &item, why));
         };
         let mut destination = Destination::new(read_subject(&subject, names)?);
         let percent =

@@ -58,6 +58,13 @@ fn errors_name_the_line_and_the_key_but_no_secret() {
     let bomb: String = (1..30).map(|n| format!("v{n}: [$v{0}, $v{0}]\n", n - 1)).collect();
     for (text, expected) in [
         ("jetstream { store_dirr: a }", "does not support this key: did you mean `store_dir`?"),
+        ("tls { cert_fle: a, key_file: b }", "did you mean `cert_file` for `cert_fle`?"),
+        ("tls { certs: [{ cert_fle: a, key_fle: b }] }", "`cert_file` for `cert_fle`?"),
+        ("authorization { usre: a, password: secret }", "`user` for `usre`?"),
+        ("leafnodes { authorization { users: [{ usr: a }] } }", "`user` for `usr`?"),
+        ("accounts { A { exports: [{ servce: a }] } }", "`service` for `servce`?"),
+        ("accounts { A { imports: [{ stream: { acount: B, subject: a } }] } }", "for `acount`?"),
+        ("mappings { a: { destinaton: b, weight: 100 } }", "`destination` for `destinaton`?"),
         ("Lsiten: 1", "did you mean `listen`?"),
         ("accounts { A { users: [{ user: a, pasword: secret }] } }", "did you mean `password`?"),
         ("port: 1\nmqtt { port: 80 }", "nats.conf:2: mqtt: `jetwake serve` does not support"),

@@ -12,6 +12,7 @@ use crate::config::{ClientTls, Config};
 
 /// The delay of `handshake_first: auto`.
 const FALLBACK: Duration = Duration::from_millis(50);
+const FILES: &str = "cert_file key_file";
 const NO_FILES: &str = "expected a cert_file and a key_file";
 
 /// Reads the keys `tls` and `allow_non_tls`.
@@ -69,7 +70,7 @@ fn read_keys(
     let mut pairs = Vec::from_iter(files(setting, &mut block)?);
     for item in block.take("certs certificates")?.iter().flat_map(Setting::items) {
         let mut pair = item.block()?;
-        pairs.push(files(&item, &mut pair)?.ok_or_else(|| item.error(NO_FILES))?);
+        pairs.push(files(&item, &mut pair)?.ok_or_else(|| pair.lacks(FILES, &item, NO_FILES))?);
         pair.finish();
     }
     block.set("ca_file", &mut tls.ca_file, path)?;
@@ -127,7 +128,7 @@ fn files(setting: &Setting<'_>, block: &mut Block<'_>) -> Result<Option<Certific
     match (block.get("cert_file", path)?, block.get("key_file", path)?) {
         (Some(cert_file), Some(key_file)) => Ok(Some(CertificateFiles { cert_file, key_file })),
         (None, None) => Ok(None),
-        _ => Err(setting.error(NO_FILES)),
+        _ => Err(block.lacks(FILES, setting, NO_FILES)),
     }
 }
 

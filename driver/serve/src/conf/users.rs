@@ -139,7 +139,9 @@ pub(super) fn credentials(
         (Some(user), password) => {
             Ok(Some(Credentials::Password { user, password: password.unwrap_or_default() }))
         }
-        (None, Some(_)) => Err(setting.error("found a password without a user")),
+        (None, Some(_)) => {
+            Err(block.lacks("user username", setting, "found a password without a user"))
+        }
         (None, None) => Ok(None),
     }
 }

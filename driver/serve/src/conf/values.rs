@@ -217,6 +217,14 @@ impl<'a> Setting<'a> {
     }
 }
 
+/// The one of these names of which a key may be a misspelling.
+fn nearest<'a>(key: &str, names: &'a str) -> Option<&'a str> {
+    let (key, most) = (key.to_lowercase(), (key.len() / 4).clamp(1, MAX_TYPOS));
+    let similar = names.split_whitespace().filter(|it| it.len().abs_diff(key.len()) <= most);
+    let (typos, name) = similar.map(|it| (strsim::osa_distance(it, &key), it)).min()?;
+    (1..=most).contains(&typos).then_some(name)
+}
+
 fn is_same(a: &Value, b: &Value) -> bool {
     match (&a.kind, &b.kind) {
         (Kind::Text(a), Kind::Text(b)) => a == b,
@@ -339,17 +347,18 @@ impl<'a> Block<'a> {
     /// Records a fault for each key that has not been taken.
     pub(super) fn finish(self) {
         for (key, setting) in self.rest() {
-            setting.refuse_as_unsupported(self.nearest(key));
+            setting.refuse_as_unsupported(nearest(key, &self.known));
         }
     }
 
-    /// The known key of which this one may be a misspelling.
-    fn nearest(&self, key: &str) -> Option<&str> {
-        let (key, most) = (key.to_lowercase(), (key.len() / 4).clamp(1, MAX_TYPOS));
-        let similar =
-            self.known.split_whitespace().filter(|it| it.len().abs_diff(key.len()) <= most);
-        let (typos, known) = similar.map(|it| (strsim::osa_distance(it, &key), it)).min()?;
-        (1..=most).contains(&typos).then_some(known)
+    /// The error of a block that lacks one of these keys. It names a key that may be its misspelling.
+    pub(super) fn lacks(&self, names: &str, setting: &Setting<'_>, why: &str) -> ServeError {
+        match self.rest().find_map(|(key, _)| Some((key, nearest(key, names)?))) {
+            Some((key, meant)) => {
+                setting.error(format!("{why}: did you mean `{meant}` for `{key}`?"))
+            }
+            None => setting.error(why),
+        }
     }
 
     fn setting(&self, (key, value): &'a (Key, Value)) -> Setting<'a> {
