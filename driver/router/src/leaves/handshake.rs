@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::border::Border;
 use super::interest::ClusterId;
 use super::{Leaf, announce, interest, leaf_mut, shares_api};
+use crate::client::note_for_log;
 use crate::{ConnectionId, Router, Rules};
 
 /// The level of the protocol from which a server takes part in traces.
@@ -55,8 +56,23 @@ pub(super) fn join(
         let account = router.accounts.public_name(space);
         router.leaves.notices.push(format!("{notice} account={account:?} cid={number}"));
     }
+    if !is_system {
+        warn_of_same_domain(router, id);
+    }
     router.report_login(id);
     announce::begin(router, id, space);
+}
+
+/// A server takes its own domain for itself, so it cannot reach another side of that name.
+fn warn_of_same_domain(router: &mut Router, id: ConnectionId) {
+    let Some(Leaf { name, domain, .. }) = router.connections[id.0].leaf() else { return };
+    if router.identity.jetstream && !domain.is_empty() && *domain == router.identity.domain {
+        let text = format!(
+            "leaf connection: {name:?} also has the JetStream domain {domain:?}, so this server \
+             cannot reach its streams: give each side a domain of its own"
+        );
+        note_for_log(router, || text);
+    }
 }
 
 /// Forgets a connection that has closed.

@@ -170,6 +170,17 @@ test_cases!(a_leaf_that_would_extend_jetstream_is_told_to_take_a_domain:
     jetwake_hub = (super::JETWAKE_HUB, &[0, 1]), jetwake_leaf = (super::JETWAKE_LEAF, &[1]));
 
 #[tokio::test]
+async fn two_sides_with_one_domain_warn_of_that() {
+    let Some(mut sites) = Sites::new(&super::JETWAKE_ONLY) else { return };
+    sites.start(0, &(sites.jetstream(0, "edge") + &sites.accepting(0, ""))).await;
+    let url = format!("nats://{}", sites.address(0, Port::Leaves));
+    sites.start(1, &(sites.jetstream(1, "edge") + &super::remote(&url, ""))).await;
+    for at in [0, 1] {
+        sites.logs(at, "also has the JetStream domain \"edge\"").await;
+    }
+}
+
+#[tokio::test]
 async fn a_leaf_that_sends_nonsense_or_stops_reading_loses_only_its_own_connection() {
     let Some(mut sites) = Sites::new(&JETWAKE_HUB) else { return };
     sites.start(0, &format!("max_pending: 4MB\n{}", sites.accepting(0, ""))).await;
