@@ -115,7 +115,10 @@ impl DataDir {
     pub(super) fn inspect(path: &Path) -> Result<Option<File>, DiskError> {
         let file = path.join(FORMAT);
         match format(path)? {
-            None => return Err(DiskError::io(&file, rustix::io::Errno::NOENT.into())),
+            None => {
+                let why = "No such file: expected the data directory of one server";
+                return Err(DiskError::io(&file, io::Error::new(io::ErrorKind::NotFound, why)));
+            }
             Some(old @ Format::Legacy) => return Err(other_format(file, old.text().as_bytes())),
             Some(_) => {}
         }

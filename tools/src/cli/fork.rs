@@ -15,7 +15,7 @@ use crate::text::printable;
 ///
 /// Copies of one cluster's servers that get the same label form one new cluster, which refuses the
 /// original's servers. Streams and server names stay. A fork cannot be undone, so never run the
-/// command on an original.
+/// command on an original. Copies from different moments also need `jetwake declare-restore`.
 #[derive(Args)]
 #[command(after_help = EXAMPLE)]
 pub(super) struct ForkArguments {

@@ -22,7 +22,7 @@ use super::keys::KeyArguments;
 use super::nats_access::NatsArguments;
 use super::{Failure, block_on, name_and_value};
 
-/// Run one server of a cluster.
+/// Run a server that takes no NATS clients itself. New clusters use `serve`.
 ///
 /// Settings come from a file, from flags, or from both; a flag overrides the file. When the node is
 /// ready, it prints "listening on ADDRESS", which is its only output on stdout. It stops on SIGINT

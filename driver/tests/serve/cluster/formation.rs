@@ -383,7 +383,7 @@ async fn forked_copies_form_their_own_cluster_although_a_route_leads_to_the_orig
     create_orders(&live.client(0).await, 3).await;
     live.publish(0, 1).await;
     fork(&live.dir(0)).fails(1, "in use");
-    fork(&drill.dir(0)).fails(1, "format");
+    fork(&drill.dir(0)).fails(1, "format: No such file: expected the data directory");
     (0..3).for_each(|index| live.stop(index));
     for index in 0..2 {
         let mut copy = std::process::Command::new("cp");
