@@ -20,7 +20,7 @@ use crate::sorted::{SortedMap, SortedSet, sort_by};
 use crate::time::Time;
 use crate::wire::control::RecoveryMessage;
 use crate::wire::control::recovery::Step;
-use crate::wire::control::recovery::{Condition, StuckGroup, StuckList};
+use crate::wire::control::recovery::{Condition, StuckGroup, StuckList, StuckReplica};
 use crate::wire::{ApiError, ResponseType};
 
 /// The requests that wait for the servers, oldest first.
@@ -273,17 +273,7 @@ fn objection(host: &MetaHost, Survey { list, keep, .. }: &Survey) -> Option<Stri
     }
     if let Some(server) = keep {
         let can_keep = list.groups.iter().any(|group| can_continue_from(group, server));
-        let has_left = |group: &&StuckGroup| {
-            group.conflict.as_ref().is_some_and(|conflict| conflict.server == *server)
-        };
-        return (!can_keep).then(|| match list.groups.iter().find(has_left) {
-            Some(StuckGroup { name, .. }) => {
-                format!("{name} has left server {server:?}: first scale it up, or move it back")
-            }
-            None => {
-                format!("server {server:?} has no replica that waits in one of the listed groups")
-            }
-        });
+        return (!can_keep).then(|| why_not_from(list, server));
     }
     // Two rescues of one group would end in a conflict.
     list.groups.iter().find_map(|one| {
@@ -303,6 +293,29 @@ fn can_continue_from(group: &StuckGroup, server: &str) -> bool {
             .replicas
             .iter()
             .any(|replica| replica.server == server && replica.last_index > Index::ZERO),
+    }
+}
+
+/// Explains why no listed group can continue from this server, and what the operator can do instead.
+fn why_not_from(list: &StuckList, server: &str) -> String {
+    let has_left = |group: &&StuckGroup| {
+        group.conflict.as_ref().is_some_and(|conflict| conflict.server == server)
+    };
+    let is_empty_there = |group: &&StuckGroup| {
+        let is_there =
+            |it: &StuckReplica| it.server == server && it.state != Condition::Unreachable;
+        group.conflict.is_none() && group.replicas.iter().any(is_there)
+    };
+    if let Some(StuckGroup { name, .. }) = list.groups.iter().find(has_left) {
+        format!("{name} has left server {server:?}: first scale it up, or move it back")
+    } else if let Some(StuckGroup { name, survivor, .. }) = list.groups.iter().find(is_empty_there)
+    {
+        format!(
+            "server {server:?} has no records of {name}: continue that from {survivor} with \
+             --confirm, or keep another server"
+        )
+    } else {
+        format!("server {server:?} has no replica that waits in one of the listed groups")
     }
 }
 

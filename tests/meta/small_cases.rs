@@ -563,6 +563,8 @@ fn enumerate(shape: Shape, up_to: usize, crashes_up_to: usize) {
         if only.as_ref().is_some_and(|it| *it != name) {
             continue;
         }
+        // A panic does not name its case.
+        println!("case {name}");
         // There is no transition 0, so the first run has no crash.
         for crash_at in 0.. {
             let mut servers = prepare(shape, &case);

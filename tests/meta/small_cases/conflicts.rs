@@ -21,14 +21,17 @@ impl Servers {
             .all(|health| health.is_healthy())
     }
 
-    /// Sends `jetwake rescue --keep` for this server until it is healthy.
+    /// Sends `jetwake rescue --keep` for this server until it is healthy, and follows a refusal's advice.
     pub(super) fn keep(&mut self, at: usize) {
         for _ in 0..10 {
             let request = Request::RescueFrom { server: server_name(at), group: None };
-            self.ask(at, GroupId(0), request);
+            let id = self.ask(at, GroupId(0), request);
             (0..20).for_each(|_| self.tick());
             if self.is_healthy(at) {
                 return;
+            }
+            if format!("{:?}", self.answers.get(&id)).contains("with --confirm") {
+                self.ask(at, GroupId(0), Request::Rescue { confirm: true, group: None });
             }
         }
         panic!("the choice of {} has no effect: {:?}", server_name(at), self.healths());
@@ -121,6 +124,18 @@ fn the_choice_of_a_server_that_does_not_wait_is_refused() {
         assert!(answer.contains("has no replica that waits"), "{answer}");
         assert!(servers.has_conflict(2) && servers.copies.is_empty());
     }
+}
+
+#[test]
+fn the_choice_of_an_empty_replica_is_refused_with_the_way_to_go_on() {
+    let mut servers = prepare(Shape::Configured, &[Intact, Empty, Absent]);
+    (0..2).for_each(|at| servers.start(at));
+    servers.wait(SECOND * 30);
+    let id = servers.ask(0, GroupId(0), Request::RescueFrom { server: "n2".into(), group: None });
+    servers.wait(SECOND * 10);
+    let answer = format!("{:?}", servers.answers[&id]);
+    assert!(answer.contains("no records of S: continue that from n1 with --confirm"), "{answer}");
+    assert!(!servers.has_rescued);
 }
 
 #[test]
