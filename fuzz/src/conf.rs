@@ -4,7 +4,7 @@ use std::path::Path;
 
 use jetwake_serve::{Config, ServeError};
 
-/// Checks that an error names a line of the file, has no control character, and changes nothing.
+/// Checks that each fault names a line of the file and has no control character, and that nothing changes.
 pub fn read(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     // An include would read the files of this machine.
@@ -15,8 +15,17 @@ pub fn read(input: &[u8]) {
     let mut config = before.clone();
     if let Err(error) = config.read_text(Path::new("nats.conf"), &text) {
         let lines = 1..=1 + text.matches(['\n', '\r']).count();
-        assert!(matches!(&error, ServeError::File { line, .. } if lines.contains(line)), "{error}");
-        assert!(!error.to_string().contains(char::is_control), "{error:?}");
+        let faults = match &error {
+            ServeError::Several(faults) => faults,
+            one => std::slice::from_ref(one),
+        };
+        for fault in faults {
+            assert!(
+                matches!(fault, ServeError::File { line, .. } if lines.contains(line)),
+                "{fault}"
+            );
+            assert!(!fault.to_string().contains(char::is_control), "{fault:?}");
+        }
         assert_eq!((config.logins, config.limits), (before.logins, before.limits));
     }
 }
