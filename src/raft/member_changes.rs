@@ -136,6 +136,7 @@ impl Raft {
             leader.change_appended(view!(self), kind, peer);
         }
         self.membership.append(index, members);
+        self.membership.owe_report();
         self.members_changed();
     }
 

@@ -275,6 +275,11 @@ impl Membership {
         }
     }
 
+    /// Has the next report state a leader's own change, even if that is committed by then.
+    pub(super) const fn owe_report(&mut self) {
+        self.reported = (None, true);
+    }
+
     /// Reports the members if they changed since the last report.
     pub(super) fn report(&mut self, pending: bool) -> Option<Report> {
         let now = (self.changes.back().map(|(index, _)| *index), pending);

@@ -48,6 +48,16 @@ fn let_another_lead(servers: &mut Servers, but: usize) {
     }
 }
 
+#[test]
+fn a_leader_reports_a_removal_that_it_commits_alone() {
+    let mut servers = started(2, 2);
+    wait_for_places(&mut servers, 2);
+    servers.reported_members.clear();
+    servers.scale_consumer("S", 1);
+    wait_for_places(&mut servers, 1);
+    assert_eq!(servers.reported_members.get(&places(&servers)[0]), Some(&1));
+}
+
 /// Fails if no member is added or removed, or if the meta group is not notified.
 #[test]
 fn a_consumer_gets_more_replicas_and_fewer_and_knows_what_it_delivered() {

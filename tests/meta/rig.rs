@@ -90,6 +90,8 @@ pub(crate) struct Rig {
     pub(crate) journal: Option<Vec<(usize, GroupName, Command)>>,
     /// The number of reports that a reader has gone back.
     pub(crate) went_back: usize,
+    /// The size of the last membership that each server has reported as committed.
+    pub(crate) reported_members: BTreeMap<usize, usize>,
     /// The reports that a duplicate window is short.
     pub(crate) short_windows: Vec<String>,
     /// The inboxes for which the nodes have asked for credit.
@@ -258,6 +260,9 @@ impl Rig {
                 *self.elections.entry(at).or_default() += usize::from(*role == Role::Leader);
                 self.elected.extend((*role == Role::Leader).then_some(at));
                 _ = self.groups[at].roles.insert(group, *role)
+            }
+            (_, Report::Members { members, committed: true }) => {
+                self.reported_members.insert(at, members.len());
             }
             (Some(META), Report::SnapshotRefused(_)) => self.refused_snapshots += 1,
             (_, Report::WentBack { .. }) => self.went_back += 1,
