@@ -1,6 +1,7 @@
 //! At the end, no replica has a message id twice, unless the messages came from different sources.
 
-use jetwake::sorted::SortedMap;
+use jetwake::ids::Sequence;
+use jetwake::sorted::{SortedMap, SortedSet};
 
 use super::acked_kept::Contents;
 use crate::network::Machine;
@@ -8,23 +9,27 @@ use crate::records;
 
 /// Describes the first message id that a replica has twice.
 pub fn check(machine: Machine, contents: &Contents) -> Result<(), String> {
-    check_sourced(machine, contents, false)
+    check_sourced(machine, contents, None)
 }
 
-/// Like [`check`]. An origin that `may_be_lossy` may have stored a lost message again, at another sequence.
+/// Like [`check`]. If an origin is lossy, `went_back` has the sequences after which the source went back.
+///
+/// Such an origin may have stored a lost message again, at another sequence. The source copies a message
+/// at most once more each time that it goes back.
 pub(crate) fn check_sourced(
     machine: Machine,
     contents: &Contents,
-    may_be_lossy: bool,
+    went_back: Option<&SortedSet<Sequence>>,
 ) -> Result<(), String> {
     let mut held = SortedMap::new();
     for (sequence, message) in contents {
         let Some(id) = message.message_id() else { continue };
         let text = id.escape_ascii().to_string();
         let source = records::stream_source(&message.header).unwrap_or_default();
-        let words = source.split(|byte| *byte == b' ').take(1 + usize::from(may_be_lossy));
+        let words = source.split(|byte| *byte == b' ').take(1 + usize::from(went_back.is_some()));
         let origin: Vec<_> = words.map(<[u8]>::to_vec).collect();
-        if let Some(before) = held.insert((origin, id), *sequence) {
+        let pass = went_back.map(|ends| ends.iter().filter(|end| *end < sequence).count());
+        if let Some(before) = held.insert((origin, pass, id), *sequence) {
             return Err(format!("{machine} holds {text} twice, as {before} and as {sequence}"));
         }
     }
@@ -41,5 +46,15 @@ mod tests {
         assert_eq!(check(Machine(0), &contents(&[(1, "a"), (2, "b")])), Ok(()));
         let found = check(Machine(0), &contents(&[(1, "a"), (2, "b"), (7, "a")]));
         assert!(found.unwrap_err().contains("holds a twice, as 1 and as 7"));
+    }
+
+    #[test]
+    fn a_source_may_repeat_a_message_only_after_it_went_back() {
+        let twice = contents(&[(1, "a"), (2, "b"), (7, "a")]);
+        for (end, is_allowed) in [(0, false), (1, true), (6, true), (7, false)] {
+            let went_back = SortedSet::from_iter([Sequence::new(end)]);
+            let found = check_sourced(Machine(0), &twice, Some(&went_back));
+            assert_eq!(found.is_ok(), is_allowed, "{end}");
+        }
     }
 }

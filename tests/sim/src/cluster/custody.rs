@@ -6,7 +6,7 @@
 //! stream's configuration allows. It covers the streams in files.
 
 use jetwake::config::GroupKind;
-use jetwake::ids::{GroupId, Sequence};
+use jetwake::ids::{GroupId, Index, Sequence};
 use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::wire::{RetentionPolicy, StreamConfig};
 
@@ -97,6 +97,27 @@ impl Cluster {
 
     /// The messages that a replica can read from its store, or can still apply from its log.
     pub(super) fn readable_on(&self, machine: Machine, group: GroupId) -> SortedSet<Publish> {
+        self.readable_before(machine, group, None)
+    }
+
+    /// Like [`Self::readable_on`], but without a deposed leader's records, which Raft may discard. Such a
+    /// record can hold a client's first attempt at a publish that was acknowledged later.
+    fn safe_on(&self, machine: Machine, group: GroupId) -> SortedSet<Publish> {
+        let both = self.disks[machine.0].log(group).zip(self.ledger.group(group));
+        let first_replaced = both.and_then(|(log, known)| {
+            let is_replaced =
+                |at: &Index| known.committed(*at).is_some_and(|it| Some(it) != log.digest(*at));
+            log.records().map(|(index, _)| index).find(is_replaced)
+        });
+        self.readable_before(machine, group, first_replaced)
+    }
+
+    fn readable_before(
+        &self,
+        machine: Machine,
+        group: GroupId,
+        end: Option<Index>,
+    ) -> SortedSet<Publish> {
         let disk = &self.disks[machine.0];
         let both = disk.log(group).zip(disk.store(group));
         let Some((log, store)) = both.filter(|_| self.is_in_custody(group)) else {
@@ -108,7 +129,7 @@ impl Cluster {
         let unapplied =
             log.records().filter(|(index, _)| log.base() <= applied && applied < *index);
         let logged = unapplied
-            .take_while(|(index, _)| log.is_readable(*index))
+            .take_while(|(index, _)| log.is_readable(*index) && end.is_none_or(|end| *index < end))
             .flat_map(|(_, record)| ledger::messages_of(record));
         stored.chain(logged).filter_map(|message| self.publish_of(group, &message)).collect()
     }
@@ -122,7 +143,7 @@ impl Cluster {
     ) {
         for machine in holders {
             if !before.is_empty() {
-                let left = self.readable_on(machine, group);
+                let left = self.safe_on(machine, group);
                 before.retain(|message| !left.contains(message));
             }
         }

@@ -63,6 +63,8 @@ pub(super) struct Losses {
     pub(super) rejoining: Vec<Machine>,
     /// The end of a consumer's log when it last went back. The steps that do so follow.
     pub(super) went_back_after: Option<Index>,
+    /// A source's last sequence at each time that it went back with a lossy origin.
+    pub(super) copied_again_after: SortedSet<Sequence>,
     /// The founder that has begun a second history, until it sets that aside.
     pub(super) blind_founder: Option<Machine>,
 }

@@ -83,6 +83,8 @@ impl Cluster {
         let name = Some(self.numbers.name(group).as_str().into());
         let chosen = self.machine_of(jetwake::ids::PeerId::from_name(waiting));
         let pending = self.operator.overruled.get(&group).map(|(machine, _)| *machine);
+        // A choice from an outdated list may name a replica that has yielded since.
+        let pending = pending.filter(|machine| self.is_marked_forked(*machine, group));
         let keeps = is_assigned && (pending.is_some() || self.dice.chance(KEEPS));
         self.note_consent(group);
         let request = match pending.or(chosen).filter(|_| keeps) {
@@ -141,8 +143,13 @@ impl Cluster {
         };
         stuck.retain(|group| !has_conflict(group));
         stuck.extend(self.groups().filter(has_conflict));
-        // Any confirmation also covers a stuck meta group, and the others depend on it.
-        if let Some(meta) = self.assigned.meta.filter(|meta| stuck.contains(meta)) {
+        // Any confirmation also covers a stuck meta group, and the others depend on it. Servers that were
+        // removed from it cannot rescue it, but can rescue the groups that they have open.
+        let has_member =
+            |meta| self.voters(meta).iter().any(|at| !self.operator.absent.contains(&at));
+        if let Some(meta) =
+            self.assigned.meta.filter(|meta| stuck.contains(meta) && has_member(*meta))
+        {
             stuck = vec![meta];
         }
         for group in stuck {

@@ -229,6 +229,11 @@ impl Cluster {
         }
         for group in groups {
             self.recount_log(machine, group);
+            // The node does not write an impairment again that the snapshot already has.
+            if let Some(impairment) = self.impairment(machine, group).cloned() {
+                let change = &LogChange::Standing(RecoveryStatus::Impaired(impairment));
+                self.observe(machine, &Seen::Durable { group, change });
+            }
             let members = self.voters(group);
             let untouched = members.iter().filter(|at| !self.restores.open.contains_key(at));
             if untouched.count() >= members.quorum() {

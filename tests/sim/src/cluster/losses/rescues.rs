@@ -120,7 +120,11 @@ impl Cluster {
         }
         match &self.groups[reader.0 as usize] {
             GroupKind::Stream(config) if config.mirror.is_some() => self.allow_cut(reader),
-            GroupKind::Stream(_) => {}
+            GroupKind::Stream(_) => {
+                let mark = self.disks[machine.0].store(reader).and_then(|store| store.mark());
+                let last = mark.unwrap_or_default().last;
+                self.losses[reader.0 as usize].copied_again_after.insert(last);
+            }
             _ => {
                 let end = self.disks[machine.0].log(reader).map(Log::last);
                 self.losses[reader.0 as usize].went_back_after = end;
