@@ -151,7 +151,7 @@ pub fn write_record(record: &Record, out: &mut Vec<u8>) {
 
 fn encode<T: Serialize>(value: &T, out: Vec<u8>) -> Vec<u8> {
     // Cannot fail: the vector grows, and this crate's types always serialize.
-    postcard::to_extend(value, out).unwrap_or_default()
+    postcard::serialize_with_flavor(value, out).unwrap_or_default()
 }
 
 /// Reads a trace that arrives in pieces.

@@ -1,6 +1,6 @@
 # An image with the paths of the official `nats` image. From the root of the repository:
 #   docker build -f driver/deploy/Dockerfile -t jetwake .
-FROM rust:1-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo install --locked --path driver --root /built

@@ -174,7 +174,7 @@ impl Extensions {
     /// Puts this state before the rest of a snapshot, in the oldest format that can hold it.
     pub(super) fn prepend_to(&self, rest: Bytes) -> Bytes {
         let own = if self.trail != Trail::default() {
-            postcard::to_allocvec(&(
+            postcard::to_vec(&(
                 WITH_TRAIL,
                 self,
                 &self.parked,
@@ -184,7 +184,7 @@ impl Extensions {
                 &self.trail,
             ))
         } else if !self.kept_keys.is_empty() {
-            postcard::to_allocvec(&(
+            postcard::to_vec(&(
                 WITH_KEYS,
                 self,
                 &self.parked,
@@ -193,17 +193,11 @@ impl Extensions {
                 &self.kept_keys,
             ))
         } else if !self.reserved.is_empty() {
-            postcard::to_allocvec(&(
-                WITH_RESERVED,
-                self,
-                &self.parked,
-                self.dropped,
-                &self.reserved,
-            ))
+            postcard::to_vec(&(WITH_RESERVED, self, &self.parked, self.dropped, &self.reserved))
         } else if self.dropped > 0 || !self.parked.is_empty() {
-            postcard::to_allocvec(&(WITH_PARKED, self, &self.parked, self.dropped))
+            postcard::to_vec(&(WITH_PARKED, self, &self.parked, self.dropped))
         } else if self.is_used() {
-            postcard::to_allocvec(&(IN_SNAPSHOT, self))
+            postcard::to_vec(&(IN_SNAPSHOT, self))
         } else {
             return rest;
         };

@@ -74,7 +74,7 @@ impl Released {
         let mut previous = Sequence::ZERO;
         let distance = |next: &Sequence| next.since(core::mem::replace(&mut previous, *next));
         let list = (WITH_ACKED, acked.into_iter().map(distance).collect::<Vec<u64>>());
-        let list = postcard::to_allocvec(&list).expect("numbers can be encoded");
+        let list = postcard::to_vec(&list).expect("numbers can be encoded");
         [&list[..], &state[..]].concat().into()
     }
 }

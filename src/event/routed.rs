@@ -114,7 +114,7 @@ impl Call {
     }
 
     pub(crate) fn to_bytes(&self) -> Bytes {
-        let encoded = postcard::to_extend(self, Vec::from(Self::PREFIX));
+        let encoded = postcard::serialize_with_flavor(self, Vec::from(Self::PREFIX));
         encoded.expect("every length is known, and the vector grows").into()
     }
 }

@@ -3,6 +3,7 @@
 
 pub(crate) mod allowances;
 pub(crate) mod api_json;
+pub(crate) mod binary;
 pub mod budget;
 pub(crate) mod client_link;
 pub(crate) mod clock_lead;

@@ -11,6 +11,7 @@ use serde::de::{self, DeserializeOwned, DeserializeSeed, Error as _, IntoDeseria
 use serde::{Deserialize, Serialize, ser};
 
 use super::MachineError;
+use crate::internal::binary;
 
 type Result<T, E = Error> = core::result::Result<T, E>;
 
@@ -87,8 +88,8 @@ struct Writer(Vec<u8>);
 impl Writer {
     fn put(&mut self, tokens: &[Token<'_>]) -> Result<&mut Self> {
         for token in tokens {
-            self.0 =
-                postcard::to_extend(token, core::mem::take(&mut self.0)).map_err(Error::custom)?;
+            self.0 = postcard::serialize_with_flavor(token, core::mem::take(&mut self.0))
+                .map_err(Error::custom)?;
         }
         Ok(self)
     }
@@ -203,7 +204,7 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn peek(&self) -> Result<(Token<'a>, &'a [u8])> {
-        postcard::take_from_bytes(self.rest).map_err(Error::custom)
+        postcard::take_from_bytes(self.rest).map_err(|why| Error::custom(binary::describe(&why)))
     }
 
     /// Passes the next token to `read`, which takes the value's contents.

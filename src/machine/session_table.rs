@@ -12,6 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{MachineError, codec};
 use crate::ids::Index;
+use crate::internal::binary::DecodeError;
 use crate::sorted::{SortedMap, SortedSet};
 
 /// The beginning of a session's entry.
@@ -240,10 +241,10 @@ impl<O: Serialize + DeserializeOwned> SessionTable<O> {
 
     fn row(&self, key: u64) -> Option<Vec<u8>> {
         if key == HEAD {
-            return postcard::to_allocvec(&(ROW_VERSION, self.clock, self.terms)).ok();
+            return postcard::to_vec(&(ROW_VERSION, self.clock, self.terms)).ok();
         }
         let session = self.sessions.get(&SessionId(key))?.convert(|it| codec::encode(it).ok());
-        postcard::to_allocvec(&(ROW_VERSION, session)).ok()
+        postcard::to_vec(&(ROW_VERSION, session)).ok()
     }
 
     /// Restores a table from its rows, in any order. If `O` no longer decodes an output, a repetition of
@@ -277,8 +278,7 @@ impl<O: Serialize + DeserializeOwned> SessionTable<O> {
             .sessions
             .iter()
             .map(|(id, it)| (*id, (it.used, it.serial.zip(it.output.as_ref()))));
-        let bytes =
-            postcard::to_allocvec::<OldTable<&O>>(&(self.clock, sessions.collect())).ok()?;
+        let bytes = postcard::to_vec::<OldTable<&O>>(&(self.clock, sessions.collect())).ok()?;
         // An output may hold a hash map, whose order changes.
         let unordered = |(key, mut row): (u64, Vec<u8>)| {
             row.sort_unstable();
@@ -288,7 +288,7 @@ impl<O: Serialize + DeserializeOwned> SessionTable<O> {
         read.rows().map(unordered).eq(self.rows().map(unordered)).then_some(bytes)
     }
 
-    pub(super) fn from_old_format(bytes: &[u8]) -> Result<Self, postcard::Error> {
+    pub(super) fn from_old_format(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (clock, sessions): OldTable<O> = postcard::from_bytes(bytes)?;
         let mut table = Self { clock, ..Self::new() };
         for (id, (used, last)) in sessions {

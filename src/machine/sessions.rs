@@ -12,6 +12,7 @@ use super::session_table::PREFIX as OLD_PREFIX;
 use super::{DurableMachine, ExportedParts, MachineError, OutputCodec, StateMachine};
 use super::{SessionCapacity, SessionId, SessionOutput, SessionTable};
 use crate::ids::Index;
+use crate::internal::binary;
 
 /// The beginning of a snapshot, before the table's length and the table. Release 0.2.0 reads the last
 /// eight bytes as a length that no snapshot has, and refuses it.
@@ -62,7 +63,7 @@ impl<M: StateMachine<Output: Clone + Serialize + DeserializeOwned>> DurableMachi
     fn export(&self) -> Result<ExportedParts, MachineError> {
         let (prefix, table) = match self.table.to_old_format() {
             Some(table) => (OLD_PREFIX, table),
-            None => (PREFIX, postcard::to_allocvec(&self.table)?),
+            None => (PREFIX, postcard::to_vec(&self.table)?),
         };
         let head = [prefix, &(table.len() as u64).to_le_bytes(), &table].concat().into();
         Ok(Box::new(core::iter::once(head).chain(self.machine.snapshot_parts()).map(Ok)))
@@ -90,7 +91,7 @@ impl<M: StateMachine<Output: Clone + Serialize + DeserializeOwned>> DurableMachi
                         _ => SessionTable::from_old_format(encoded),
                     };
                     buffer.drain(..prefix.len() + 8 + encoded.len());
-                    table.map_err(|why| alloc::format!("sessions: {why}"))?
+                    table.map_err(|why| alloc::format!("sessions: {}", binary::describe(&why)))?
                 }
                 Some(None) if last => return Err("the snapshot ends within its sessions".into()),
                 Some(None) => return Ok(()),

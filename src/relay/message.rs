@@ -69,7 +69,7 @@ fn subject(recipient: PeerId) -> Subject {
 
 /// The encoded size of a value.
 pub(super) fn size(value: &impl Serialize) -> usize {
-    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default()).unwrap_or(0)
+    postcard::serialized_size(value).unwrap_or(0)
 }
 
 impl Post {
@@ -89,7 +89,7 @@ impl Post {
         if length as u64 + FRAMING > groups.config.limits.peer_message.get() {
             return false;
         }
-        let payload = postcard::to_extend(&message, Vec::with_capacity(length));
+        let payload = postcard::serialize_with_flavor(&message, Vec::with_capacity(length));
         let (subject, payload) = (subject(to), payload.unwrap_or_default().into());
         let to = Destination::Peers([to].into());
         groups.out.push(Command::Send { to, subject, reply: None, payload });

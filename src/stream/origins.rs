@@ -207,7 +207,7 @@ impl Origins {
             &mut entry,
         );
         if !self.positions.is_empty() {
-            entry.extend(postcard::to_allocvec(&self.texts()).unwrap_or_default());
+            entry.extend(postcard::to_vec(&self.texts()).unwrap_or_default());
         }
         Some(StoreChange::Configure(entry.freeze()))
     }

@@ -67,7 +67,7 @@ pub(crate) const FILES: [&str; 23] = [
 
 pub(crate) fn unhex(text: &str) -> Bytes {
     let digit = |byte: u8| char::from(byte).to_digit(16).expect("a hex digit") as u8;
-    text.as_bytes().chunks_exact(2).map(|pair| digit(pair[0]) << 4 | digit(pair[1])).collect()
+    text.as_bytes().as_chunks().0.iter().map(|&[high, low]| digit(high) << 4 | digit(low)).collect()
 }
 
 pub(crate) fn hex(bytes: &[u8]) -> String {

@@ -465,8 +465,8 @@ fn an_emptied_server_that_was_added_at_run_time_votes_and_joins_again() {
     for count in [2, 3] {
         let mut servers = cluster(count, count, "file");
         // As with `--joins`, their configuration does not name them.
-        for at in 1..count {
-            servers.servers[at].config.groups[0].members.remove(at);
+        for (at, server) in servers.servers.iter_mut().enumerate().take(count).skip(1) {
+            server.config.groups[0].members.remove(at);
         }
         empty(&mut servers, &[1, 2][..count - 1], "file");
         assert_eq!(names(&rescue(&mut servers, 0, true, None)).is_empty(), count == 2);

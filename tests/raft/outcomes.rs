@@ -187,7 +187,7 @@ fn only_a_request_that_was_never_proposed_fails_for_certain() {
     assert_eq!(trio.node(1).status(GROUP).expect("the group exists").members.len(), 2);
 
     for (_, command) in &trio.polled {
-        let bytes = postcard::to_allocvec(command).expect("a command can be encoded");
+        let bytes = postcard::to_vec(command).expect("a command can be encoded");
         assert_eq!(postcard::from_bytes::<Command>(&bytes).as_ref(), Ok(command));
     }
 }

@@ -116,7 +116,7 @@ impl Server {
 
 /// As a network would carry it.
 fn through_bytes(message: &Message<Payload>) -> Message<Payload> {
-    let bytes = postcard::to_allocvec(message).expect("messages can be encoded");
+    let bytes = postcard::to_vec(message).expect("messages can be encoded");
     postcard::from_bytes(&bytes).expect("they were encoded just now")
 }
 

@@ -21,7 +21,8 @@ pub(crate) const ASIDE: &str = ".aside-";
 
 /// Appends a value's postcard encoding to `out`.
 pub(crate) fn encode<T: Serialize>(value: &T, out: Vec<u8>) -> Vec<u8> {
-    postcard::to_extend(value, out).expect("a vector grows, and every sequence has a length")
+    postcard::serialize_with_flavor(value, out)
+        .expect("a vector grows, and every sequence has a length")
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -5,6 +5,8 @@
 
 pub mod client;
 #[doc(hidden)]
+pub mod crypto;
+#[doc(hidden)]
 pub mod nkey;
 #[doc(hidden)]
 pub mod randomness;

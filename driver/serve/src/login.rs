@@ -217,7 +217,7 @@ impl Gate {
                     limits.impose(&mut user);
                 }
             }
-            Some(Arc::new(user)).filter(|_| logins.is_empty() || config.open_application_account)
+            (logins.is_empty() || config.open_application_account).then(|| Arc::new(user))
         } else {
             None
         };

@@ -165,7 +165,7 @@ impl Monitoring {
 
     async fn send_heartbeats(&self) {
         let mut pause = FIRST_HEARTBEAT;
-        for beat in 1.. {
+        for beat in 1..=u64::MAX {
             tokio::time::sleep(pause).await;
             pause = HEARTBEAT.min(2 * pause);
             self.inspector.note_load();

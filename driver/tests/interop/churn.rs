@@ -36,7 +36,7 @@ impl Stream {
         let (name, acked) = (format!("S{}", round % 3), Arc::<Mutex<Vec<_>>>::default());
         let (client, subject, record) = (client.clone(), format!("{name}.a"), Arc::clone(&acked));
         let publisher = tokio::spawn(async move {
-            for number in 0.. {
+            for number in 0..u64::MAX {
                 let payload = format!("{round}-{number}-{}", "x".repeat(200));
                 let request = client.request(subject.clone(), payload.clone().into());
                 if let Ok(Ok(ack)) = timeout(Duration::from_millis(500), request).await

@@ -537,7 +537,7 @@ async fn a_lost_server_and_an_emptied_one_wait_for_the_whole_import() {
     for name in ["A", "B", "C", "D", "E", "F", "G", "H", "I"] {
         fill(&client, json!({"name": name}), 3, 5).await;
         consume(&client, name, &[true]).await;
-        names.extend(Some(name).filter(|_| !stream_file(&bed, 2, name).exists()));
+        names.extend((!stream_file(&bed, 2, name).exists()).then_some(name));
     }
     fill(&client, json!({"name": "R", "num_replicas": 3}), 3, 5).await;
     let before = dump_of(&client, &[&names[..], &["R"]].concat()).await;

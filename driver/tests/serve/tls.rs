@@ -11,7 +11,7 @@ use rcgen::{
 use rustix::process::Signal;
 use sha2::{Digest, Sha256};
 use tokio_rustls::rustls::crypto::CryptoProvider;
-use tokio_rustls::rustls::crypto::ring::{cipher_suite, default_provider, kx_group};
+use tokio_rustls::rustls::crypto::ring::{cipher_suite, kx_group};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -59,7 +59,7 @@ impl Client {
     pub(crate) fn new(servers: &Servers) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(servers.path("certs/ca.pem")).unwrap()).unwrap();
-        Self { roots, provider: default_provider(), name: "localhost", own: None }
+        Self { roots, provider: jetwake_net::crypto::provider(), name: "localhost", own: None }
     }
 
     /// A client whose certificate has these names, as in `O=Acme/CN=app/dns=app.test`.

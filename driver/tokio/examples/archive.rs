@@ -13,7 +13,10 @@ use jetwake_tokio::jetwake::bytes::Bytes;
 use jetwake_tokio::jetwake::ids::Index;
 use jetwake_tokio::jetwake::machine::{DurableMachine, ExportedParts, MachineError};
 use jetwake_tokio::settings::ServerConfig;
-use redb::{Database, Durability, ReadableTable, ReadableTableMetadata, Table, TableDefinition};
+use redb::{
+    Database, Durability, ReadableDatabase, ReadableTable, ReadableTableMetadata, Table,
+    TableDefinition,
+};
 
 type Result<T> = std::result::Result<T, MachineError>;
 
@@ -50,7 +53,7 @@ impl Archive {
         let mut transaction = self.database.begin_write()?;
         self.unsynced += bytes + 4096;
         if self.unsynced < SYNC_AFTER {
-            transaction.set_durability(Durability::None);
+            transaction.set_durability(Durability::None)?;
         } else {
             transaction.set_quick_repair(true);
             self.unsynced = 0;
@@ -59,7 +62,7 @@ impl Archive {
     }
 
     fn get(&self, number: u64) -> Result<String> {
-        let document = self.database.begin_read()?.open_table(DOCUMENTS)?.get(number)?;
+        let document = self.database.begin_read()?.open_table(DOCUMENTS)?.get_owned(number)?;
         Ok(String::from_utf8_lossy(document.ok_or("no such document")?.value()).into())
     }
 
@@ -96,7 +99,7 @@ impl DurableMachine for Archive {
 
     fn export(&self) -> Result<ExportedParts> {
         // The range keeps its read transaction, which later records do not change.
-        let documents = self.database.begin_read()?.open_table(DOCUMENTS)?.range(0..)?;
+        let documents = self.database.begin_read()?.open_table(DOCUMENTS)?.range_owned(0..)?;
         Ok(Box::new(documents.map(|item| {
             let (_, document) = item?;
             let length = u32::try_from(document.value().len())?;

@@ -15,7 +15,7 @@ use jetwake::{
 /// Events and commands survive postcard, the format of traces.
 pub(super) fn interface(u: &mut Unstructured<'_>) -> Result<()> {
     let values: (Event, Command) = u.arbitrary()?;
-    let bytes = postcard::to_allocvec(&values).expect("events and commands can be encoded");
+    let bytes = postcard::to_vec(&values).expect("events and commands can be encoded");
     assert_eq!(postcard::from_bytes(&bytes), Ok(values));
     Ok(())
 }

@@ -265,7 +265,7 @@ pub(super) fn configure_stream(u: &mut Unstructured<'_>) -> Result<()> {
     let bytes = entry.to_bytes();
     returns_json(&entry, &bytes, ConfigureStream::decode);
     // Formats without field names, such as our files, carry every field as well.
-    let binary = postcard::to_allocvec(&entry.config).expect("it fits memory");
+    let binary = postcard::to_vec(&entry.config).expect("it fits memory");
     assert_eq!(postcard::from_bytes(&binary), Ok(entry.config));
     // A snapshot may begin with the entry.
     let state = b"and a state";

@@ -159,8 +159,8 @@ fn the_encodings_are_those_of_the_standard_collections() {
     let entries = || (0..200_u64).rev().map(|key| (key * 3, [key, 1, key]));
     let ours: SortedMap<_, _> = entries().map(|(key, it)| (key, SortedSet::from(it))).collect();
     let model: BTreeMap<_, _> = entries().map(|(key, it)| (key, BTreeSet::from(it))).collect();
-    let binary = postcard::to_allocvec(&model).unwrap();
-    assert_eq!(postcard::to_allocvec(&ours).unwrap(), binary);
+    let binary = postcard::to_vec(&model).unwrap();
+    assert_eq!(postcard::to_vec(&ours).unwrap(), binary);
     assert_eq!(ours, postcard::from_bytes(&binary).unwrap());
     let json = serde_json::to_string(&model).unwrap();
     assert_eq!(serde_json::to_string(&ours).unwrap(), json);

@@ -260,7 +260,7 @@ pub(super) fn in_account(out: &Outbox, notice: Notice) -> Notice {
     if out.clients.number == 0 {
         return notice;
     }
-    let inner = postcard::to_allocvec(&notice).unwrap_or_default();
+    let inner = postcard::to_vec(&notice).unwrap_or_default();
     Notice::InAccount(out.clients.account().into(), inner.into())
 }
 

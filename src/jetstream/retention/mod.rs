@@ -113,7 +113,7 @@ impl Retention {
         // A consumer's change visits no other consumer, so that a start takes linear time.
         let only = match change {
             Change::ConsumerAssigned(_, name) | Change::ConsumerRemoved(_, name) => {
-                Some(name).filter(|_| known || limits || id.is_none())
+                (known || limits || id.is_none()).then_some(name)
             }
             _ => None,
         };

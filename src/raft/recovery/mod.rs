@@ -374,7 +374,7 @@ impl Recovery {
     /// Notes another member's probe. Returns whether this member should repeat its own at once,
     /// so that the other learns of both losses before it has all responses.
     pub(super) fn note_probe(&mut self, peer: PeerId) -> bool {
-        self.probers.extend(Some(peer).filter(|_| !self.is_intact()));
+        self.probers.extend((!self.is_intact()).then_some(peer));
         self.state.probe_mut().is_some_and(|probe| !core::mem::replace(&mut probe.is_mutual, true))
     }
 

@@ -32,7 +32,7 @@ pub(super) struct Page {
 
 /// Encodes rows, and returns the checksum too.
 pub(super) fn encode(rows: &Rows) -> Option<(Bytes, u64)> {
-    let bytes = postcard::to_allocvec(rows).ok()?;
+    let bytes = postcard::to_vec(rows).ok()?;
     let checksum = XxHash3_64::oneshot(&bytes);
     Some((bytes.into(), checksum))
 }

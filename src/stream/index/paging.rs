@@ -199,7 +199,7 @@ impl StreamIndex {
             paging.want(*number);
         }
         let is_held = paging.held.iter().any(|(number, _)| *number == self.tail_number);
-        let mut tail = Some((self.tail_number, tail)).filter(|_| is_tiny && !is_held);
+        let mut tail = (is_tiny && !is_held).then_some((self.tail_number, tail));
         for _ in 0..WRITES_PER_STEP + 2 * core::mem::take(&mut paging.sealed) {
             if self.messages - paging.absent <= resident {
                 return;

@@ -135,7 +135,7 @@ impl StreamIndex {
         let numbers = [self.tail_number, self.first, self.last, self.messages, self.bytes];
         let subjects = self.subjects.by_number().collect();
         let saved = Saved { read_from, sealed: &self.sealed, tail: &self.tail, numbers, subjects };
-        let mut bytes = postcard::to_allocvec(&saved).ok()?;
+        let mut bytes = postcard::to_vec(&saved).ok()?;
         bytes.extend(XxHash3_64::oneshot_with_seed(VERSION, &bytes).to_le_bytes());
         Some(bytes.into())
     }

@@ -63,7 +63,7 @@ impl Contents {
         }
         let persisted =
             PersistedSchedules { last: self.index.last(), next: self.schedules.times() };
-        let bytes: Vec<u8> = postcard::to_allocvec(&persisted).unwrap_or_default();
+        let bytes: Vec<u8> = postcard::to_vec(&persisted).unwrap_or_default();
         let mebibytes = bytes.len() as u64 / MEBIBYTE + 1;
         let after = now + Duration::from_secs(PERSIST_INTERVAL.as_secs().saturating_mul(mebibytes));
         self.schedules.persist_timer = PersistTimer { due: false, after };

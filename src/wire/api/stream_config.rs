@@ -354,7 +354,7 @@ mod tests {
         config.placement = Some(Placement::default());
         config.persist_mode = PersistMode::Async;
         config.metadata.insert("k".to_string(), "v".to_string());
-        let bytes = postcard::to_allocvec(&config).expect("fits memory");
+        let bytes = postcard::to_vec(&config).expect("fits memory");
         assert_eq!(postcard::from_bytes(&bytes), Ok(config));
     }
 }

@@ -229,13 +229,15 @@ impl Header {
             let field = header.get(at..at + length)?.split(|byte| *byte == 0).next()?;
             Some(String::from_utf8_lossy(field))
         };
+        if !is_tar(header) {
+            return None;
+        }
         let (name, prefix) = (text(0, 100)?, text(345, 155)?);
         Some(Self {
             name: if prefix.is_empty() { name.into() } else { format!("{prefix}/{name}") },
             size: u64::from_str_radix(text(124, 12)?.trim(), 8).ok()?,
             is_extension: text(156, 1)? == "x",
         })
-        .filter(|_| is_tar(header))
     }
 }
 

@@ -108,7 +108,7 @@ impl Envelope {
 /// Serializes a value with postcard.
 fn serialize(head: &impl Serialize) -> Vec<u8> {
     // This cannot fail: the vector grows as needed, and the wire types always serialize.
-    postcard::to_allocvec(head).unwrap_or_default()
+    postcard::to_vec(head).unwrap_or_default()
 }
 
 fn checksum(length: u32, head: &[u8], rest: &[u8]) -> u32 {

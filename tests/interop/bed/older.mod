@@ -1,6 +1,6 @@
 module jetwake/bed
 
-go 1.25.0
+go 1.27.0
 
 require github.com/nats-io/nats-server/v2 v2.10.29
 

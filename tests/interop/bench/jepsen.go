@@ -255,7 +255,8 @@ func jepsen() {
 	if os.Geteuid() != 0 {
 		log.Fatal("-jepsen needs root, to mount the volumes whose power it cuts")
 	}
-	table := "| scenario | jetwake | nats-server, `sync_interval: always` | nats-server, default |\n|---|---|---|---|\n"
+	var table strings.Builder
+	table.WriteString("| scenario | jetwake | nats-server, `sync_interval: always` | nats-server, default |\n|---|---|---|---|\n")
 	failed := false
 	for _, one := range scenarios {
 		if !matches(*filter, one.name) {
@@ -271,7 +272,7 @@ func jepsen() {
 			lost := h.lost()
 			return []float64{float64(lost), float64(len(h.acked))}
 		}
-		table += "| " + one.what
+		table.WriteString("| " + one.what)
 		for _, s := range []system{jetwake, natsAlways, natsDefault} {
 			var lost, acked float64
 			for round := 0; round < *runs && matches(*systemFilter, string(s)); round++ {
@@ -285,14 +286,14 @@ func jepsen() {
 				lost, acked = lost+figures[0], acked+figures[1]
 			}
 			if acked == 0 {
-				table += " | -"
+				table.WriteString(" | -")
 			} else {
-				table += fmt.Sprintf(" | %.0f of %.0f", lost, acked)
+				fmt.Fprintf(&table, " | %.0f of %.0f", lost, acked)
 			}
 		}
-		table += " |\n"
+		table.WriteString(" |\n")
 	}
-	fmt.Printf("Acknowledged messages lost, with 3 replicas. Runs of each scenario: %d.\n\n%s", *runs, table)
+	fmt.Printf("Acknowledged messages lost, with 3 replicas. Runs of each scenario: %d.\n\n%s", *runs, table.String())
 	if failed {
 		log.Fatal("some runs failed, and are not in the totals")
 	}

@@ -75,8 +75,9 @@ func main() {
 		}
 		return
 	}
-	table := "| work | jetwake | nats-server, `sync_interval: always` | ratio | nats-server, default | ratio | target |\n" +
-		"|---|---|---|---|---|---|---|\n"
+	var table strings.Builder
+	table.WriteString("| work | jetwake | nats-server, `sync_interval: always` | ratio | nats-server, default | ratio | target |\n" +
+		"|---|---|---|---|---|---|---|\n")
 	var besideKafka, besideBaseline, threadTable, countTable string
 	failed := false
 	for _, w := range chosen {
@@ -85,7 +86,7 @@ func main() {
 		failed = failed || result.failed
 		for place, r := range w.rows {
 			own := median(results[jetwake], place)
-			table += tableRow(append(result.besideNats(r, place), r.target)...)
+			table.WriteString(tableRow(append(result.besideNats(r, place), r.target)...))
 			before := median(results[baseline], place)
 			besideBaseline += tableRow(r.what, format(own), format(before), format(own/before))
 		}
@@ -108,7 +109,7 @@ func main() {
 			}
 		}
 	}
-	fmt.Printf("Medians of %d runs at scale %v, with 3 replicas. A ratio is jetwake over its peer.\n\n%s", *runs, *scale, table+besideKafka)
+	fmt.Printf("Medians of %d runs at scale %v, with 3 replicas. A ratio is jetwake over its peer.\n\n%s", *runs, *scale, table.String()+besideKafka)
 	if *baselineProgram != "" {
 		fmt.Print("\n| work | jetwake | baseline | ratio |\n|---|---|---|---|\n", besideBaseline)
 	}

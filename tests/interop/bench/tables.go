@@ -4,6 +4,7 @@ import (
 	"flag"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -60,8 +61,9 @@ func printTables() bool {
 	*serve = true
 	for _, p := range profiles {
 		*fsyncDelay, *roundTrip = p.fsync, p.roundTrip
-		table := "| work | jetwake | nats-server, `sync_interval: always` | ratio | nats-server, default | ratio | ratio to -baseline |\n" +
-			"|---|--:|--:|--:|--:|--:|--:|\n"
+		var table strings.Builder
+		table.WriteString("| work | jetwake | nats-server, `sync_interval: always` | ratio | nats-server, default | ratio | ratio to -baseline |\n" +
+			"|---|--:|--:|--:|--:|--:|--:|\n")
 		for _, part := range p.parts {
 			*scale = part.scale
 			w := workloads[slices.IndexFunc(workloads, func(w workload) bool { return w.name == part.workload })]
@@ -69,10 +71,10 @@ func printTables() bool {
 			succeeded = succeeded && !result.failed
 			for place, r := range w.rows {
 				own, before := median(result.figures[jetwake], place), median(result.figures[baseline], place)
-				table += tableRow(append(result.besideNats(r, place), format(own/before))...)
+				table.WriteString(tableRow(append(result.besideNats(r, place), format(own/before))...))
 			}
 		}
-		fmt.Printf("## %s\n\n%s\n", p.title, table)
+		fmt.Printf("## %s\n\n%s\n", p.title, table.String())
 	}
 	fmt.Printf("Medians of %d runs, which took %v. A ratio is jetwake over its peer.\n", *runs, time.Since(start).Round(time.Second))
 	return succeeded

@@ -1,13 +1,13 @@
 module jetwake/keys
 
-go 1.26.0
+go 1.27.0
 
 require (
-	github.com/nats-io/jwt/v2 v2.8.3
-	github.com/nats-io/nkeys v0.4.17
+	github.com/nats-io/jwt/v2 v2.9.1
+	github.com/nats-io/nkeys v0.5.1
 )
 
 require (
-	golang.org/x/crypto v0.58.0 // indirect
-	golang.org/x/sys v0.50.0 // indirect
+	golang.org/x/crypto v0.61.0 // indirect
+	golang.org/x/sys v0.51.0 // indirect
 )

@@ -134,14 +134,14 @@ func responses() {
 	notFound := server.ApiErrors[server.JSStreamNotFoundErr]
 	kind := "api_response"
 	emit(kind, "delete", &server.JSApiMsgDeleteResponse{
-		ApiResponse: server.ApiResponse{Type: server.JSApiMsgDeleteResponseType}, Success: true})
+		Type: server.JSApiMsgDeleteResponseType, Success: true})
 	emit(kind, "delete_refused", &server.JSApiMsgDeleteResponse{
-		ApiResponse: server.ApiResponse{Type: server.JSApiMsgDeleteResponseType, Error: notFound}})
+		Type: server.JSApiMsgDeleteResponseType, Error: notFound})
 	emit(kind, "purge", &server.JSApiStreamPurgeResponse{
-		ApiResponse: server.ApiResponse{Type: server.JSApiStreamPurgeResponseType},
-		Success:     true, Purged: 7})
+		Type:    server.JSApiStreamPurgeResponseType,
+		Success: true, Purged: 7})
 	emit(kind, "purge_refused", &server.JSApiStreamPurgeResponse{
-		ApiResponse: server.ApiResponse{Type: server.JSApiStreamPurgeResponseType, Error: notFound}})
+		Type: server.JSApiStreamPurgeResponseType, Error: notFound})
 }
 
 // policies has every named value of a stream's configuration.

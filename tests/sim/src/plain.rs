@@ -51,7 +51,7 @@ impl PlainMachine {
     pub fn snapshot(&self) -> Bytes {
         let entries: Vec<_> = self.entries.iter().map(|(id, digest)| (Id(id), digest)).collect();
         let state = (self.applied, entries);
-        Bytes::from(postcard::to_allocvec(&state).expect("plain data has a postcard form"))
+        Bytes::from(postcard::to_vec(&state).expect("plain data has a postcard form"))
     }
 
     /// Replaces the state by a snapshot.

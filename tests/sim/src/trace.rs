@@ -23,7 +23,8 @@ impl TraceDigest {
         buffer.clear();
         buffer.extend(at.as_nanos().to_le_bytes());
         buffer.extend((machine.0 as u32).to_le_bytes());
-        let buffer = postcard::to_extend(what, buffer).expect("plain data has a postcard form");
+        let buffer =
+            postcard::serialize_with_flavor(what, buffer).expect("plain data has a postcard form");
         self.hasher.write(&buffer);
         self.buffer = buffer;
     }

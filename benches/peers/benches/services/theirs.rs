@@ -131,7 +131,7 @@ impl RaftLogStorage<C> for Log {
         match &self.writer {
             None => callback.io_completed(Ok(())),
             Some(writer) => {
-                _ = writer.send((postcard::to_allocvec(&log[first..]).unwrap(), callback))
+                _ = writer.send((postcard::to_vec(&log[first..]).unwrap(), callback))
             }
         }
         Ok(())
@@ -226,7 +226,7 @@ async fn write_frames(mut socket: OwnedWriteHalf, messages: impl Stream<Item: Se
     let mut ready = std::pin::pin!(messages.ready_chunks(PIPELINE));
     while let Some(messages) = ready.next().await {
         let mut bytes = Vec::new();
-        for frame in messages.into_iter().map(|message| postcard::to_allocvec(&message).unwrap()) {
+        for frame in messages.into_iter().map(|message| postcard::to_vec(&message).unwrap()) {
             bytes.extend((frame.len() as u32).to_le_bytes());
             bytes.extend_from_slice(&frame);
         }

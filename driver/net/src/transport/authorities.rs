@@ -7,7 +7,6 @@ use std::cell::Cell;
 use std::path::Path;
 
 use jetwake::time::Time;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath, anchor_from_trusted_cert};
 use x509_parser::prelude::{X509Certificate, X509Version, parse_x509_certificate};
@@ -133,7 +132,7 @@ impl Authorities {
         } else {
             KeyUsage::server_auth()
         };
-        let algorithms = ring::default_provider().signature_verification_algorithms.all;
+        let algorithms = crate::crypto::provider().signature_verification_algorithms.all;
         let verified = EndEntityCert::try_from(own).and_then(|entity| {
             let path = entity.verify_for_usage(
                 algorithms,

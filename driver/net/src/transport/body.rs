@@ -10,6 +10,7 @@ use jetwake::event::Request;
 use jetwake::ids::{ByteCount, PeerId, Sequence};
 use jetwake::subject::Subject;
 use jetwake::time::Time;
+use postcard::{DecodeError, DeserializerError};
 use serde::{Deserialize, Serialize};
 
 use super::frame::{FRAME_FULL, Frame, FrameError};
@@ -165,7 +166,12 @@ struct Values<'a> {
 impl<'a> Values<'a> {
     fn next_value<T: Deserialize<'a>>(&mut self) -> Result<T, FrameError> {
         let (value, rest) = postcard::take_from_bytes(self.rest).map_err(|error| {
-            self.error(&format!("{error} at byte {}", self.frame.body.len() - self.rest.len()))
+            // The error's own text is only the name of a variant.
+            let what = match error {
+                DeserializerError::Decode(DecodeError::Pop(_)) => "a truncated value",
+                _ => "an invalid value",
+            };
+            self.error(&format!("{what} at byte {}", self.frame.body.len() - self.rest.len()))
         })?;
         self.rest = rest;
         Ok(value)
@@ -376,7 +382,8 @@ mod tests {
         let whole = frame_of(Kind::Messages, &[envelope]);
         for length in 1..whole.body.len() {
             let cut = Frame { kind: whole.kind, body: whole.body.slice(..length) };
-            assert!(decode_messages(&cut).is_err(), "{length} bytes were taken for a message");
+            let error = decode_messages(&cut).expect_err("the body is cut").to_string();
+            assert!(error.contains("a truncated value at byte 0"), "{length} bytes: {error}");
         }
         let hello = Frame { kind: Kind::Refusal, body: bytes("\u{1}ab") };
         assert!(decode_one::<&str>(&hello).is_err(), "a byte behind the end was overlooked");

@@ -16,7 +16,6 @@ use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::{self, CertificateError, ClientConfig, ServerConfig, version};
@@ -122,7 +121,7 @@ impl Security {
     /// Like [`load`](Self::load), within the restrictions of a server's routes.
     #[doc(hidden)]
     pub fn load_for(files: &TlsFiles, routing: Option<&Routing>) -> Result<Self, TlsError> {
-        let mut provider = ring::default_provider();
+        let mut provider = crate::crypto::provider();
         provider.kx_groups = routing.and_then(|it| it.curves.clone()).unwrap_or(provider.kx_groups);
         let provider = Arc::new(provider);
         let authorities = Arc::new(Authorities::load(&files.ca)?);

@@ -9,7 +9,6 @@ use tokio_rustls::rustls::client::danger::{
 use tokio_rustls::rustls::client::{
     VerifierBuilderError, WebPkiServerVerifier, verify_server_name,
 };
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -43,7 +42,7 @@ impl Trust {
         for root in &authorities.certificates {
             roots.add(root.clone()).map_err(|why| TlsError::file(ca, AUTHORITY, why))?;
         }
-        let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
+        let (roots, provider) = (Arc::new(roots), Arc::new(crate::crypto::provider()));
         let lists = pem::sections(ca, REVOCATIONS)?;
         let failed = |why: VerifierBuilderError| TlsError::file(ca, REVOCATIONS, why);
         // A CA without a list has revoked nothing.

@@ -53,7 +53,7 @@ impl Subject {
         let (mut sets, mut set, mut kind) = (Vec::new(), Vec::new(), None);
         // The current part, and its length without trailing spaces.
         let (mut part, mut length) = (Vec::new(), 0);
-        let mut bytes = text.bytes().chain([b',']);
+        let mut bytes = text.bytes().chain(*b",");
         while let Some(byte) = bytes.next() {
             let mut finish = || String::from_utf8(take(&mut part)[..length].into()).ok();
             match byte {

@@ -7,7 +7,7 @@ use jetwake_tokio::jetwake::bytes::Bytes;
 use jetwake_tokio::jetwake::ids::Index;
 use jetwake_tokio::jetwake::machine::{DurableMachine, ExportedParts, MachineError, OutputCodec};
 use jetwake_tokio::jetwake::machine::{SessionCapacity, SessionOutput, SessionTable};
-use redb::{Database, ReadableTable, Table, TableDefinition, WriteTransaction};
+use redb::{Database, ReadableDatabase, ReadableTable, Table, TableDefinition, WriteTransaction};
 use serde::{Deserialize, Serialize};
 
 type Result<T> = std::result::Result<T, MachineError>;
@@ -141,7 +141,8 @@ impl DurableMachine for Shard {
 
     /// Returns the owner of a lock, as JSON.
     fn answer_query(&self, lock: &[u8]) -> Result<Vec<u8>> {
-        let owner = self.database.begin_read()?.open_table(OWNERS)?.get(str::from_utf8(lock)?)?;
+        let owner =
+            self.database.begin_read()?.open_table(OWNERS)?.get_owned(str::from_utf8(lock)?)?;
         Ok(serde_json::to_vec(&owner.as_ref().map(|it| it.value()))?)
     }
 }

@@ -328,7 +328,7 @@ impl Group {
             match machine.storage.perform(output) {
                 Some(Output::Send { to, subject, reply, payload }) => {
                     check_durable(machine, &payload);
-                    let from = Some(machine.config.me).filter(|_| !machine.config.has_nats_servers);
+                    let from = (!machine.config.has_nats_servers).then_some(machine.config.me);
                     self.send(at, &to, &Input::Received { from, subject, reply, payload });
                 }
                 Some(Output::Apply { index, entries }) => {

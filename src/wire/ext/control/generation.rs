@@ -113,7 +113,7 @@ impl Comparison {
 
     pub(crate) fn to_bytes(&self) -> Bytes {
         // This cannot fail: the vector grows as needed, and the type always serializes.
-        postcard::to_allocvec(self).unwrap_or_default().into()
+        postcard::to_vec(self).unwrap_or_default().into()
     }
 
     pub(crate) fn decode(payload: &[u8]) -> Option<Self> {
@@ -128,7 +128,7 @@ impl Comparison {
 
 impl Record {
     pub(crate) fn to_bytes(&self) -> Bytes {
-        let mut bytes = postcard::to_allocvec(&(VERSION, self)).unwrap_or_default();
+        let mut bytes = postcard::to_vec(&(VERSION, self)).unwrap_or_default();
         bytes.extend((self.ran_alone || self.is_declared).then_some(u8::from(self.ran_alone)));
         bytes.extend(self.is_declared.then_some(1));
         bytes.into()
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn the_formats_keep_their_bytes() {
         let peer = PeerId::from_name("n1");
-        let id = postcard::to_allocvec(&peer).unwrap();
+        let id = postcard::to_vec(&peer).unwrap();
         let run = Run { id: 7, generation: 300, origin: Origin::Forked };
         let own = History { disk: 5, rollbacks: 3, runs: vec![run] };
         let history = &[5, 3, 1, 7, 0xac, 2, 2][..];

@@ -32,6 +32,7 @@ pub use self::source::{Batch, Exchange, Holder, Message, Request, Ticket};
 pub(crate) use self::vitals::{Condition, MetaProgress, Revision, Stamp};
 pub use self::vitals::{Unfit, Vitals};
 use crate::ids::PeerId;
+use crate::internal::binary;
 use crate::subject::Subject;
 use crate::wire::error::{Fault, WireError};
 
@@ -183,20 +184,20 @@ impl Control {
     /// Encodes the payload.
     pub fn to_bytes(&self) -> Bytes {
         let encoded = match self {
-            Self::Service(sender, notice) => postcard::to_allocvec(&(sender, notice)).ok(),
-            Self::Line(sender, notice, mark) => postcard::to_allocvec(&(sender, notice, mark)).ok(),
+            Self::Service(sender, notice) => postcard::to_vec(&(sender, notice)).ok(),
+            Self::Line(sender, notice, mark) => postcard::to_vec(&(sender, notice, mark)).ok(),
             Self::Backup(sender, id, stream, transfer) => {
-                postcard::to_allocvec(&(sender, id, stream, transfer)).ok()
+                postcard::to_vec(&(sender, id, stream, transfer)).ok()
             }
             Self::Source(sender, exchange, messages) => {
                 return source::encode(*sender, exchange, messages).unwrap_or_default();
             }
-            Self::MetaRead(sender, to, read) => postcard::to_allocvec(&(sender, to, read)).ok(),
+            Self::MetaRead(sender, to, read) => postcard::to_vec(&(sender, to, read)).ok(),
             Self::Server(server) => serde_json::to_vec(server).ok(),
-            Self::Pulse(sender, pulse) => postcard::to_allocvec(&(sender, pulse)).ok(),
+            Self::Pulse(sender, pulse) => postcard::to_vec(&(sender, pulse)).ok(),
             Self::Recovery(sender, message) => message.encode(*sender).ok(),
             Self::Vitals(sender, pulse, vitals) => {
-                postcard::to_allocvec(&(sender, pulse)).and_then(|it| vitals.encode(it)).ok()
+                postcard::to_vec(&(sender, pulse)).and_then(|it| vitals.encode(it)).ok()
             }
         };
         // This cannot fail: the vector grows as needed, and these types always serialize.
@@ -239,9 +240,9 @@ impl Control {
                 return server.map_err(|why| error(Fault::Json(why.to_string())));
             }
         };
-        decoded.map_err(|why| match why {
-            postcard::Error::DeserializeUnexpectedEnd => error(Fault::Text("more bytes")),
-            _ => error(Fault::Text("a message that this version knows")),
+        decoded.map_err(|why| match binary::is_truncated(&why) {
+            true => error(Fault::Text("more bytes")),
+            false => error(Fault::Text("a message that this version knows")),
         })
     }
 }

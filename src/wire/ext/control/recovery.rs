@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Index, PeerId, Term};
+use crate::internal::binary::{DecodeError, EncodeError};
 
 /// A message on the channel for recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,17 +53,17 @@ impl Step {
 
 impl RecoveryMessage {
     /// Encodes the message. A state is followed by its [`Provenance`], which release 0.3.0 ignores.
-    pub(super) fn encode(&self, sender: PeerId) -> postcard::Result<Vec<u8>> {
-        let bytes = postcard::to_allocvec(&(sender, self))?;
+    pub(super) fn encode(&self, sender: PeerId) -> Result<Vec<u8>, EncodeError> {
+        let bytes = postcard::to_vec(&(sender, self))?;
         match &self.0 {
             Step::State { replica: Replica { provenance: Some(provenance), .. }, .. } => {
-                postcard::to_extend(provenance, bytes)
+                postcard::serialize_with_flavor(provenance, bytes)
             }
             _ => Ok(bytes),
         }
     }
 
-    pub(super) fn decode(payload: &[u8]) -> postcard::Result<(PeerId, Self)> {
+    pub(super) fn decode(payload: &[u8]) -> Result<(PeerId, Self), DecodeError> {
         let ((sender, mut message), rest) = postcard::take_from_bytes::<(PeerId, Self)>(payload)?;
         if let Step::State { replica, .. } = &mut message.0
             && !rest.is_empty()

@@ -167,7 +167,7 @@ mod tests {
         let [stream, consumer, group, reply] = ["s", "c", "g", "r"].map(String::from);
         let reminder =
             Reminder { entry, stream, consumer: Some(consumer), group, is_new: true, reply };
-        let bytes = |notice| postcard::to_allocvec(&notice).unwrap();
+        let bytes = |notice| postcard::to_vec(&notice).unwrap();
         assert_eq!(bytes(Notice::Reported(entry)), [15, 3, 2]);
         assert_eq!(
             bytes(Notice::Remind(reminder)),

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{PeerId, Sequence};
+use crate::internal::binary::{DecodeError, EncodeError};
 use crate::time::Time;
 
 /// The name of a link's stream, and the link's key in that stream.
@@ -94,7 +95,7 @@ pub enum Exchange {
 }
 
 /// Decodes a payload. The messages share its bytes.
-pub(super) fn decode(payload: &Bytes) -> postcard::Result<(PeerId, Exchange, Vec<Message>)> {
+pub(super) fn decode(payload: &Bytes) -> Result<(PeerId, Exchange, Vec<Message>), DecodeError> {
     let ((sender, mut exchange), mut rest) = postcard::take_from_bytes(payload)?;
     let mut messages = Vec::new();
     while !rest.is_empty() {
@@ -114,16 +115,17 @@ pub(super) fn encode(
     sender: PeerId,
     exchange: &Exchange,
     messages: &[Message],
-) -> postcard::Result<Bytes> {
+) -> Result<Bytes, EncodeError> {
     let size = |it: &Message| it.subject.len() + it.header.len() + it.payload.len() + 32;
     let buffer = Vec::with_capacity(messages.iter().map(size).sum::<usize>() + 128);
-    let mut buffer = postcard::to_extend(&(sender, exchange), buffer)?;
+    let mut buffer = postcard::serialize_with_flavor(&(sender, exchange), buffer)?;
     for Message { sequence, time, subject, header, payload } in messages {
-        buffer = postcard::to_extend(&(sequence, time, subject, header, payload), buffer)?;
+        buffer =
+            postcard::serialize_with_flavor(&(sequence, time, subject, header, payload), buffer)?;
     }
     if let Exchange::Request(Request { newest: Some((sequence, time)), .. }) = exchange {
         let time = Time::from_nanos(time.cast_unsigned());
-        buffer = postcard::to_extend(&(sequence, time, [""; 3]), buffer)?;
+        buffer = postcard::serialize_with_flavor(&(sequence, time, [""; 3]), buffer)?;
     }
     Ok(buffer.into())
 }
@@ -138,7 +140,7 @@ mod tests {
         let (ticket, holder) = ((1_u32, 2_u64, Sequence::new(3)), ("M", "O"));
         let origin = ("$G", "O", "id", None::<i64>, Vec::<String>::new());
         let released = (sender, 0_u32, ticket, origin, 100_u64, holder, Sequence::new(2));
-        let released = Bytes::from(postcard::to_allocvec(&released).unwrap());
+        let released = Bytes::from(postcard::to_vec(&released).unwrap());
         let Ok((_, Exchange::Request(mut request), _)) = decode(&released) else { panic!() };
         assert_eq!((request.committed, request.newest), (Sequence::new(2), None));
 

@@ -7,6 +7,7 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Index, PeerId};
+use crate::internal::binary::{DecodeError, EncodeError};
 use crate::time::{Duration, Time};
 
 /// The reason why a server should lead no group and get no new replica. A greater one is worse.
@@ -95,14 +96,14 @@ impl Revision {
 
 impl Vitals {
     /// Appends the encoding to a pulse.
-    pub(super) fn encode(&self, pulse: Vec<u8>) -> postcard::Result<Vec<u8>> {
-        let mut bytes = postcard::to_extend(self, pulse)?;
+    pub(super) fn encode(&self, pulse: Vec<u8>) -> Result<Vec<u8>, EncodeError> {
+        let mut bytes = postcard::serialize_with_flavor(self, pulse)?;
         bytes.extend(Some(self.revision.0).filter(|it| *it > 0));
         Ok(bytes)
     }
 
     /// Decodes the bytes after a pulse, and ignores what later releases add.
-    pub(super) fn decode(bytes: &[u8]) -> postcard::Result<Self> {
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (vitals, rest) = postcard::take_from_bytes::<Self>(bytes)?;
         Ok(Self { revision: Revision(rest.first().copied().unwrap_or(0)), ..vitals })
     }

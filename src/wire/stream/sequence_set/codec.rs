@@ -74,7 +74,8 @@ impl<'a> Encoded<'a> {
     /// twice.
     fn is_tree(&self) -> bool {
         let mut order = RootFirstOrder::new();
-        !self.old && self.nodes.chunks_exact(NODE).all(|node| order.take(base(node)).is_some())
+        !self.old
+            && self.nodes.as_chunks::<NODE>().0.iter().all(|node| order.take(base(node)).is_some())
     }
 
     /// The number of set bits in all bitmaps.
@@ -152,7 +153,7 @@ fn link(encoded: &Encoded<'_>) -> Option<SequenceSet> {
     }
     let mut order = RootFirstOrder::new();
     let mut nodes: Vec<Node> = Vec::with_capacity(encoded.nodes.len() / NODE);
-    for bytes in encoded.nodes.chunks_exact(NODE) {
+    for bytes in encoded.nodes.as_chunks::<NODE>().0 {
         let mut node = Node {
             base: base(bytes),
             words: [0; WORDS],

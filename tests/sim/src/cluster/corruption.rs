@@ -130,8 +130,8 @@ impl Cluster {
         if !self.has_engines() {
             return self.spoil_groups(machine, rot, downtime);
         }
-        let second = Some(Machine(self.dice.place(self.setup.machines)))
-            .filter(|_| self.dice.chance(500_000));
+        let other = Machine(self.dice.place(self.setup.machines));
+        let second = self.dice.chance(500_000).then_some(other);
         for machine in [machine].into_iter().chain(second) {
             if self.stop_for_damage(machine, downtime) {
                 self.damage_files(machine);

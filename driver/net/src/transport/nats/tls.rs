@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio_rustls::rustls::client::ResolvesClientCert;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, SignatureScheme};
 
@@ -22,7 +21,7 @@ pub(super) fn config(ca: Option<&Path>, own: Option<Files>) -> Result<ClientConf
             roots.add(root).map_err(|why| TlsError::file(ca, AUTHORITY, why))?;
         }
     }
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let builder = ClientConfig::builder_with_provider(Arc::new(crate::crypto::provider()))
         .with_safe_default_protocol_versions()
         .expect("ring supports the default protocol versions")
         .with_root_certificates(roots);
@@ -42,7 +41,7 @@ impl Files {
     fn load(&self) -> Result<CertifiedKey, TlsError> {
         let Self { certificate, key } = self;
         let (chain, private) = (pem::certificates(certificate)?, pem::key(key)?);
-        CertifiedKey::from_der(chain, private, &ring::default_provider()).map_err(|why| {
+        CertifiedKey::from_der(chain, private, &crate::crypto::provider()).map_err(|why| {
             TlsError::Pair { certificate: certificate.clone(), key: key.clone(), why }
         })
     }
