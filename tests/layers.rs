@@ -14,6 +14,7 @@ const LAYERS: &[&str] = &[
     "random",
     "sorted",
     "opaque_box",
+    "binary",
     "subject",
     "subject_transform",
     "stored_header",

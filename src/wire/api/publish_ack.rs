@@ -12,6 +12,7 @@ use bytes::Bytes;
 use crate::wire::codec::buffer::Buffer;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
+use unicode_properties::UnicodeGeneralCategory;
 
 use super::error::ApiError;
 use crate::ids::Sequence;
@@ -276,12 +277,11 @@ fn escaped(character: char, buffer: &mut [u8; 6]) -> &[u8] {
     buffer
 }
 
-/// Whether Go considers a non-ASCII character printable. Go and Rust both decide by Unicode
-/// category, but Go escapes characters that are newer than its Unicode tables, and this does not.
+/// Whether Go considers a non-ASCII character printable. Go also escapes characters that are newer
+/// than its Unicode tables, and this does not.
 fn is_printable(character: char) -> bool {
-    // Rust also escapes a combining mark at the start of a string, so prefix a letter.
-    let text = String::from_iter(['a', character]);
-    text.escape_debug().nth(1) == Some(character)
+    use unicode_properties::GeneralCategoryGroup::{Other, Separator};
+    !matches!(character.general_category_group(), Other | Separator)
 }
 
 #[cfg(test)]
