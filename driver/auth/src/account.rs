@@ -44,6 +44,8 @@ pub struct Account {
     pub(crate) tags: Box<[String]>,
     pub(crate) limits: Limits,
     pub(crate) signers: Signers,
+    /// Whether only its signing keys may sign.
+    is_strict: bool,
     pub(crate) revocations: Revocations,
     pub(crate) default_permissions: Option<Box<Permissions>>,
     pub(crate) subjects: Option<Box<Subjects>>,
@@ -77,6 +79,12 @@ impl Account {
             ["", "system", "owner"].contains(&traffic),
             "cluster_traffic: expected system or owner",
         )?;
+        let (signers, is_strict) =
+            (Signers::read(nats)?, added.boolean("strict_signing_key_usage")?);
+        require(
+            !is_strict || !signers.is_empty(),
+            "strict_signing_key_usage: expected a signing key",
+        )?;
         let limits = nats.object("limits")?;
         let defaults = Stated::read(added.object("default_permissions")?).and_then(Stated::checked);
         Ok(Self {
@@ -89,7 +97,8 @@ impl Account {
             tags: token.tags()?.into(),
             limits: Limits::read(limits, added.object("limits")?)
                 .map_err(|cause| cause.within("limits"))?,
-            signers: Signers::read(nats)?,
+            signers,
+            is_strict,
             revocations: Revocations::read(nats)?,
             default_permissions: defaults
                 .map_err(|cause| cause.within("default_permissions"))?
@@ -113,6 +122,7 @@ impl Account {
             tags: Box::default(),
             limits: Limits::NONE,
             signers: Signers::default(),
+            is_strict: false,
             revocations: Revocations::default(),
             default_permissions: None,
             subjects: None,
@@ -170,18 +180,27 @@ impl Account {
         self.callout.as_ref()
     }
 
-    /// The scope of a key that signs in its name. Under a strict operator, its own key does not.
+    /// The scope of a key that signs in its name. Its own key does not if it or its operator is strict.
     pub(crate) fn scope_of(
         &self,
         key: PublicKey,
         is_strict: bool,
     ) -> Result<Option<&Arc<Scope>>, Refusal> {
-        if key == self.key && !is_strict {
+        if key == self.key {
+            require(!is_strict && !self.is_strict, "iss: expected a signing key of the account")?;
             return Ok(None);
         }
         self.signers
             .get(key)
             .ok_or_else(|| Refusal::new(format!("iss: {key} is not a signing key of the account")))
+    }
+
+    /// Checks that a key may sign more than users in its name. One with a scope may not.
+    pub(crate) fn check_unscoped(&self, key: PublicKey, is_strict: bool) -> Result<(), Refusal> {
+        require(
+            self.scope_of(key, is_strict)?.is_none(),
+            "iss: a key with a scope signs only users",
+        )
     }
 
     /// The names of its claims that have no effect in jetwake.

@@ -142,14 +142,15 @@ impl Callout {
     }
 
     /// Like [`judge`](Self::judge), for the callout of an account in operator mode. A
-    /// [`Registry`](crate::Registry) must then admit the credential.
+    /// [`Registry`](crate::Registry) must then admit the credential. It also tells whether the account's
+    /// operator [is strict](crate::Registry::has_strict_operator).
     ///
     /// # Errors
     /// The service has refused the client, or its response is invalid.
     pub fn judge_for(
         &self,
         now: Time,
-        account: &Account,
+        (account, is_strict): (&Account, bool),
         user_key: PublicKey,
         response: &[u8],
     ) -> Result<Credential, Refusal> {
@@ -157,7 +158,7 @@ impl Callout {
         let is_accounts = |token: &Token| {
             let named = token.issuer_account()?.unwrap_or(account.key);
             require(named == account.key, "issuer_account: expected the account of the callout")?;
-            account.scope_of(token.issuer, false).map(drop)
+            account.check_unscoped(token.issuer, is_strict)
         };
         let jwt = self.read_response(now, &user_key, response, is_accounts);
         let jwt = jwt.map_err(|cause| cause.within("the response"))?;
@@ -198,10 +199,7 @@ impl Callout {
         let token = opened.as_deref().unwrap_or(response);
         let token = Token::decode(token, "authorization_response", KeyKind::Account)?;
         let (claims, nats) = (token.claims(), token.claims().object("nats")?);
-        // Only the holder of the xkey can encrypt, so then any account key may sign.
-        if opened.is_none() {
-            check_issuer(&token)?;
-        }
+        check_issuer(&token)?;
         token.check_validity(now)?;
         require(claims.text("sub")? == user_key, OTHER_USER)?;
         let is_for_this_server = claims.text("aud")? == self.server_id().to_string();

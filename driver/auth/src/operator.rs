@@ -84,6 +84,7 @@ fn check_version(asserted: &str) -> Result<(), Refusal> {
 #[derive(Debug)]
 pub(crate) struct DeleteRequest {
     pub(crate) issuer: PublicKey,
+    pub(crate) issued_at: i64,
     pub(crate) accounts: Vec<PublicKey>,
 }
 
@@ -97,6 +98,6 @@ impl DeleteRequest {
             |text| PublicKey::of_field("malformed request: accounts", KeyKind::Account, text);
         let accounts =
             nats.texts("accounts")?.into_iter().map(account).collect::<Result<_, _>>()?;
-        Ok(Self { issuer: token.issuer, accounts })
+        Ok(Self { issuer: token.issuer, issued_at: token.issued_at, accounts })
     }
 }

@@ -15,6 +15,7 @@ use crate::permissions::Stated;
 use crate::refusal::{Refusal, require};
 use crate::template::{Party, Values};
 use crate::times::Zone;
+use crate::token::Token;
 use crate::user::{Grant, UserClaims};
 
 /// A user's JWT with a valid signature. Whether its account honours it is yet to be checked.
@@ -46,6 +47,11 @@ impl Credential {
             Self::new(claims, if has_signed { Proof::Signature } else { Proof::None })
         };
         read().map_err(|cause| cause.within("the user JWT"))
+    }
+
+    /// Whether a text is meant as a user's JWT, which may still be invalid.
+    pub fn is_offered_in(jwt: &str) -> bool {
+        Token::states_type(jwt, "user")
     }
 
     pub(crate) fn from_callout(claims: UserClaims) -> Result<Self, Refusal> {

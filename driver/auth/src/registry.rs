@@ -63,6 +63,11 @@ impl Registry {
         self.accounts.values().map(|entry| &*entry.account)
     }
 
+    /// Whether an account's operator requires signing keys.
+    pub fn has_strict_operator(&self, account: &Account) -> bool {
+        self.trust.operator_of(account.issuer).is_some_and(|operator| operator.is_strict())
+    }
+
     /// A valid account, and whether its operator requires signing keys.
     fn valid(&self, now: Time, key: PublicKey) -> Option<(&Account, bool)> {
         let provisional = self.provisional.as_ref().filter(|account| account.key == key);

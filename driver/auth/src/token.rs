@@ -77,16 +77,12 @@ impl Token {
         check_header(Document::parse(&decode_part(header)?)?.fields())?;
         let document = Document::parse(&decode_part(payload)?)?;
         let (claims, nats) = (document.fields(), document.fields().object("nats")?);
-        let current = (nats.text("type")?, nats.integer("version")?);
-        // Version 1 has its type at the top, and does not sign the header.
-        let (found, version) = match claims.text("type")? {
-            "" => current,
-            found => (found, 1),
-        };
+        let (found, version) = type_and_version(claims)?;
         if found != expected && !expected.is_empty() {
             return Err(Refusal::quoting(&format!("expected the type {expected}, found"), found));
         }
         require(version <= VERSION, "its version is newer than 2")?;
+        // Version 1 does not sign the header.
         let signed = if version < 2 { payload } else { &token[..header.len() + 1 + payload.len()] };
         let issuer = PublicKey::parse(signer, claims.text("iss")?)
             .ok_or_else(|| Refusal::new("iss: expected the public key of the right kind"))?;
@@ -100,6 +96,17 @@ impl Token {
         let validity =
             Validity { not_before: claims.integer("nbf")?, expires: claims.integer("exp")? };
         Ok(Self { document, issuer, version, issued_at, validity })
+    }
+
+    /// Whether a text is a JWT that states this type. Nothing else is checked, not even its signature.
+    pub(crate) fn states_type(token: &str, expected: &str) -> bool {
+        let read = || {
+            require(token.len() <= MAX_TOKEN, "it is larger than 1 MiB")?;
+            let payload = token.split('.').nth(1).unwrap_or_default();
+            let document = Document::parse(&decode_part(payload.as_bytes())?)?;
+            Ok(type_and_version(document.fields())?.0 == expected)
+        };
+        read().unwrap_or_else(|_: Refusal| false)
     }
 
     /// Like [`decode`](Self::decode), for the claims that have a version.
@@ -143,11 +150,24 @@ impl Token {
     }
 }
 
+fn type_and_version(claims: Fields<'_>) -> Result<(&str, i64), Refusal> {
+    let nats = claims.object("nats")?;
+    let current = (nats.text("type")?, nats.integer("version")?);
+    // Version 1 has its type at the top.
+    Ok(match claims.text("type")? {
+        "" => current,
+        found => (found, 1),
+    })
+}
+
 fn check_header(header: Fields<'_>) -> Result<(), Refusal> {
     require(header.text("typ")?.eq_ignore_ascii_case("JWT"), "typ: expected JWT")?;
     let algorithm = header.text("alg")?;
     match &*algorithm.to_ascii_lowercase() {
         "ed25519" | "ed25519-nkey" => Ok(()),
+        other if other.starts_with("ml-dsa") => Err(Refusal::new(
+            "alg: post-quantum keys are not supported: create the keys with `nsc add operator --alg ed25519`",
+        )),
         _ => Err(Refusal::quoting("alg: expected ed25519-nkey, found", algorithm)),
     }
 }

@@ -5,7 +5,8 @@ var admittedAccounts = []string{
 	`account.iss="<O:signer>"`, `account.exp=<now+3600>`, `account.nbf=<now-60>`, `account.iat=`, `account.iat=<now+3600>`, `account.name=`,
 	`account_signing.v1=true & account_scope=`, `account_signing.v1=true & account_scope= & SIGNED`,
 	`account_signing.v1=true & account_scope= & account.nats.default_permissions.pub.deny=["a.x"]`,
-	`account.nats.unknown=[]`, `account.nats.signing_keys=["<A:account-signer>",1,null]`,
+	`account.nats.unknown=[]`, `account.nats.signing_keys=["<A:account-signer>","<A:account-signer>"]`,
+	`account.nats.strict_signing_key_usage=true & SIGNED`, `account.nats.strict_signing_key_usage=true & SCOPED`,
 	// Revocations.
 	`account.nats.revocations.<U:user>=<now-1001>`, `account.nats.revocations.*=<now-1001>`,
 	`account.nats.revocations.<U:stranger>=<now+0>`, `account.nats.revocations.nobody=<now+0>`, `account.nats.revocations={}`,
@@ -63,6 +64,8 @@ var invalidAccounts = []string{
 	`account.exp="1"`, `account.nats.limits=[]`, `account.nats.limits.conn="1"`, `account.nats.limits.wildcards=1`,
 	`account.nats.limits.tiered_limits=[]`, `account.nats.revocations=[]`, `account.nats.revocations.*="1"`, `account.nats.tags={}`,
 	`account.nats.exports={}`, `account.nats.imports="e"`, `account.nats.mappings=[]`, `account.nats.signing_keys={}`,
+	`account.nats.signing_keys=["<A:account-signer>",1,null]`, `account.nats.signing_keys=["<A:account-scoped>"]`,
+	`account.nats.strict_signing_key_usage=true`, `account.nats.strict_signing_key_usage=true & account.nats.signing_keys= & account_scope=`,
 	`account.nats.default_permissions=[]`, `account.nats.authorization=[]`, `account.nats.trace=1`, `account.nats.description=1`,
 	// Exports.
 	`account.nats.exports=[null]`, `account.nats.exports=[{"subject":"e"}]`, `account.nats.exports=[{"subject":"e","type":"queue"}]`,

@@ -18,6 +18,15 @@ func calloutCases() (cases []testCase) {
 	}
 	add(true, admittedCallouts)
 	add(false, refusedCallouts)
+	// Under a strict operator, the account's own key does not sign the response either.
+	bySigningKeys := strings.Join([]string{`login.iss="<O:signer>"`, `target.iss="<O:signer>"`, `SIGNED`,
+		issuedBy("sentinel", "login-signer", "login"), `response.iss=`}, and)
+	for _, signer := range []string{"login-signer", "login"} {
+		changes := bySigningKeys + `"<A:` + signer + `>"`
+		cases = append(cases, testCase{"callout", changes, strict, func(t *trial) {
+			t.require(t.tryCallout(changes), signer != "login", "the user is admitted")
+		}})
+	}
 	return cases
 }
 
@@ -64,7 +73,7 @@ func (t *trial) connectByCallout(changes string) (*document, *client) {
 		`sentinel.nats.pub.deny=[">"] & sentinel.nats.sub.deny=[">"] & user.sub=`,
 		`response={"iss":"<A:login>","iat":<now-1>,"nats":{"type":"authorization_response","version":2}}`, changes)
 	t.mustPush(d, "login", "target")
-	service := t.mustLogIn(newDocument(t.keys, userClaims("service", "login")), "service")
+	service := t.mustLogIn(newDocument(t.keys, userClaims("service", "login"), issuedBy("service", "login-signer", "login")), "service")
 	service.send("SUB $SYS.REQ.USER.AUTH requests")
 	t.observe("subscribing", service)
 

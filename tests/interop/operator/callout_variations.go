@@ -16,8 +16,7 @@ var admittedCallouts = []string{
 	`user.aud="<A:login>"`, `user_signing.v1=true`,
 	// The signer of the response.
 	`response.iss="<A:login-signer>" & response.nats.issuer_account="<A:login>"`, `response.iss="<A:login-signer>"`,
-	`response.iss="<A:login-scoped>" & response.nats.issuer_account="<A:login>"`, `response.exp=<now+3600>`,
-	`SEALED`, `SEALED & send.plain=true`, `SEALED & response.iss="<A:stranger>"`,
+	`response.exp=<now+3600>`, `SEALED`, `SEALED & send.plain=true`,
 	// The sentinel.
 	`sentinel.nats.bearer_token=true & connect.sig=null`, `sentinel.nats.subs=2 & sentinel.nats.payload=64`,
 	`sentinel.iss="<A:login-signer>" & sentinel.nats.issuer_account="<A:login>"`,
@@ -49,6 +48,7 @@ var refusedCallouts = []string{
 	`response.nats.issuer_account="<A:target>"`, `response_signing.by="<A:stranger>"`, `response.sub="<U:stranger>"`, `response.aud="other"`,
 	`response.exp=<now-60>`, `response.nats.error="no" & response.nats.jwt=""`, `response.nats.error="no"`, `response.nats.jwt=""`,
 	`response_signing.instead=""`, `SEALED & send.sealed_by_stranger=true`, `SEALED & send.plain=true & response.iss="<A:stranger>"`,
+	`SEALED & response.iss="<A:stranger>"`, `response.iss="<A:login-scoped>" & response.nats.issuer_account="<A:login>"`,
 	// The user.
 	`user.sub="<U:sentinel>"`, `user.exp=<now-60>`, `user.nbf=<now+3600>`, `user.nats.src=["192.0.2.0/24"]`, `user.nats.proxy_required=true`,
 	`user.nats.times=[{"start":"<clock+2h>","end":"<clock+3h>"}]`, `user.nats.allowed_connection_types=["MQTT"]`, `user.nats.pub.allow=["a..x"]`,

@@ -14,7 +14,6 @@ var crossingImports = []string{
 	// Activations.
 	`PRIVATE`, `PRIVATE & SIGNED`, `PRIVATE & activation.exp=<now+3600>`, `PRIVATE & activation_signing.v1=true`,
 	`PRIVATE & import.subject="e.x"`, `PRIVATE & import.subject="e.x" & activation.nats.subject="e.x"`, `PRIVATE & activation.nats.subject=">"`,
-	`PRIVATE & activation.iss="<A:exporter-scoped>" & activation.nats.issuer_account="<A:exporter>"`,
 	`PRIVATE & export.revocations.<A:importer>=<now-1001>`, `PRIVATE & export.revocations.<A:stranger>=<now+0>`,
 	`activated=true & activation.exp=<now-60>`, `export.revocations.*=<now+0>`,
 	// The importer's key in the subject.
@@ -55,6 +54,7 @@ var blockedImports = []string{
 	`PRIVATE & activation.iss="<A:stranger>" & activation.nats.issuer_account="<A:exporter>"`,
 	`PRIVATE & activation.iss="<O:operator>" & activation.nats.issuer_account="<A:exporter>"`,
 	`PRIVATE & activation.nats.issuer_account="<A:stranger>"`, `PRIVATE & activation.nats.issuer_account="acme"`,
+	`PRIVATE & activation.iss="<A:exporter-scoped>" & activation.nats.issuer_account="<A:exporter>"`,
 	`PRIVATE & activation_signing.by="<A:stranger>"`, `PRIVATE & activation.nats.type="user"`,
 	`PRIVATE & activation.nats.subject="e.x"`, `PRIVATE & activation.nats.subject="other.>"`, `PRIVATE & activation.nats.kind=`,
 	`PRIVATE & activation.nats.kind="stream" & import.type="service" & export.type="service"`,

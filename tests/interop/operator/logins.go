@@ -25,9 +25,10 @@ func loginCases() (cases []testCase) {
 	}
 	add("login", standard, "", true, admittedVariations)
 	add("login", standard, "", false, refusedVariations)
-	add("strict", strict, `account.iss="<O:signer>"`, true, []string{`SIGNED`, `SCOPED`, `account.nats.signing_keys=["<A:account>"]`})
+	add("strict", strict, `account.iss="<O:signer>"`, true, []string{`SIGNED`, `SCOPED`})
 	add("strict", strict, `account.iss="<O:signer>"`, false, []string{
-		`user.iss="<A:account>"`, `user.nats.issuer_account="<A:account>"`, `SIGNED & account.iss="<O:operator>"`})
+		`user.iss="<A:account>"`, `user.nats.issuer_account="<A:account>"`, `SIGNED & account.iss="<O:operator>"`,
+		`account.nats.signing_keys=["<A:account>"]`})
 	return cases
 }
 

@@ -16,6 +16,7 @@ var accountUpdates = []string{
 	`account.nats.revocations.*=<now-1000>`, `account.nats.revocations.*=<now-1001>`,
 	`signed.iat=<now-10> => account.nats.revocations.*=<now-500>`, `plain.iat= => account.nats.revocations.<U:plain>=1`,
 	// Signing keys and scopes.
+	`account.nats.strict_signing_key_usage=true`,
 	`account.nats.signing_keys=[]`, `account_scope=`, `account.nats.signing_keys=["<A:account-signer>","<A:added>"]`,
 	`account.nats.signing_keys=["<A:replacement>"]`, `account_scope= & account.nats.signing_keys=["<A:account-signer>","<A:account-scoped>"]`,
 	`account.nats.signing_keys=[{"kind":"user_scope","key":"<A:account-signer>"}]`,
@@ -103,6 +104,8 @@ func updateCases() (cases []testCase) {
 			t.record("deletion", t.deleteAccount(changes))
 			t.probeOpenConnections(d, clients)
 			t.record("push", t.push(d.reissue("account"), "account"))
+			t.logIn("after a push that is older than the deletion", d, "plain")
+			t.record("later push", t.push(d.apply(`account.iat=<now+0>`), "account"))
 			if restored := t.logIn("restored", d, "plain"); restored != nil {
 				t.probeLimits(restored)
 			}

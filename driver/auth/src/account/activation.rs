@@ -12,8 +12,7 @@ use crate::token::{Token, Validity};
 /// An activation that fits its import. Whether the exporter still honours it is yet to be checked.
 #[derive(Debug)]
 pub(super) struct Activation {
-    /// Its `issuer_account` and its issuer, if it has the first.
-    signer: Option<(PublicKey, PublicKey)>,
+    issuer: PublicKey,
     issued_at: i64,
     pub(super) validity: Validity,
 }
@@ -33,12 +32,8 @@ impl Activation {
         let token =
             decode(KeyKind::Account).or_else(|cause| decode(KeyKind::Operator).or(Err(cause)))?;
         let (claims, nats) = (token.claims(), token.claims().object("nats")?);
-        let account = token.issuer_account()?;
-        let is_exporter = |key: PublicKey| key.to_string() == wanted.exporter;
-        require(
-            is_exporter(token.issuer) || account.is_some_and(is_exporter),
-            "the exporter has not issued it",
-        )?;
+        let account = token.issuer_account()?.unwrap_or(token.issuer);
+        require(account.to_string() == wanted.exporter, "the exporter has not issued it")?;
         require(claims.text("sub")? == wanted.importer, "sub: it is for another account")?;
         let found = kind(nats, if token.version == 1 { "type" } else { "kind" })?;
         require(found == wanted.kind, "it is for another type of import")?;
@@ -46,8 +41,7 @@ impl Activation {
             contains(subject(nats, "subject")?, wanted.subject),
             "subject: it does not cover the import",
         )?;
-        let signer = account.map(|account| (account, token.issuer));
-        Ok(Self { signer, issued_at: token.issued_at, validity: token.validity })
+        Ok(Self { issuer: token.issuer, issued_at: token.issued_at, validity: token.validity })
     }
 
     /// Checks it against the exporter's present claims. `is_strict` is that of the exporter's operator.
@@ -58,10 +52,8 @@ impl Activation {
         (exporter, is_strict): (&Account, bool),
         revocations: &Revocations,
     ) -> Result<(), Refusal> {
-        let is_signed = self.signer.is_none_or(|(account, key)| {
-            account == exporter.key && exporter.scope_of(key, is_strict).is_ok()
-        });
-        require(is_signed, "the key that has signed its activation is not the exporter's")?;
+        let signed = exporter.check_unscoped(self.issuer, is_strict);
+        signed.map_err(|cause| cause.within("its activation"))?;
         require(self.validity.includes(now), "its activation has expired, or is not yet valid")?;
         require(!revocations.cover(importer, self.issued_at), "its activation is revoked")
     }

@@ -27,16 +27,23 @@ impl Signers {
     pub(super) fn read(account: Fields<'_>) -> Result<Self, Refusal> {
         let key = |text| PublicKey::of_field("signing_keys", KeyKind::Account, text);
         let mut all = BTreeMap::new();
-        // nats-server skips an item of any other type.
         for item in account.items("signing_keys")? {
-            if let Some(text) = item.as_text() {
-                all.insert(key(text)?, None);
-            } else if item.is_object() {
+            let (key, scope) = if let Some(text) = item.as_text() {
+                (key(text)?, None)
+            } else {
+                require(item.is_object(), "signing_keys: expected a key or a scope")?;
                 let scope = read_scope(item).map_err(|cause| cause.within("signing_keys"))?;
-                all.insert(key(item.text("key")?)?, Some(Arc::new(scope)));
-            }
+                (key(item.text("key")?)?, Some(Arc::new(scope)))
+            };
+            let is_scoped = scope.is_some();
+            let is_consistent = all.insert(key, scope).is_none_or(|old| old.is_some() == is_scoped);
+            require(is_consistent, "signing_keys: a key is listed both with and without a scope")?;
         }
         Ok(Self(all.into_iter().collect()))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// The scope of a key, if that is a signing key.

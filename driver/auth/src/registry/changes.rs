@@ -4,7 +4,8 @@
 //! they agree in the end, in whatever order they learn of the changes:
 //!
 //! * Of two JWTs, the one that was issued later counts, and within one second the one with the later stamp.
-//! * A deletion ends the account, unless it has a changed JWT with a later stamp.
+//! * A deletion ends the account, unless it has a changed JWT with a later stamp, which was not issued before
+//!   the request.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -77,9 +78,9 @@ impl Entry {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Deletion {
     stamp: Time,
-    /// The time of issue and the digest of the JWT that it has deleted. They keep that one out even if
-    /// a copy of its file has a later stamp.
+    /// The later time of issue of the request and of the JWT that it has deleted.
     issued_at: i64,
+    /// The digest of that JWT, which keeps it out even if a copy of its file has a later stamp.
     digest: u128,
     /// The operator's request, by which each server checks the deletion for itself.
     request: Arc<str>,
@@ -174,6 +175,12 @@ impl Registry {
         let is_outdated = present.is_some_and(|present| rank < present || is_deleted);
         if matches!(source, Source::Push(_)) {
             require(!is_outdated, "it is older than the account's last JWT")?;
+            let deletion = self.deletions.get(&account.key);
+            let precedes = deletion.is_some_and(|deletion| rank.issued_at < deletion.issued_at);
+            require(
+                !precedes,
+                "it is older than the account's deletion: edit the account to restore it",
+            )?;
             check_mappings(&account)?;
         }
         Ok((!is_outdated && !is_deleted).then(|| Change::Update(Arc::new(account), stamp)))
@@ -203,6 +210,10 @@ impl Registry {
         stamp: Time,
     ) -> Result<Vec<(PublicKey, Option<Change>)>, Refusal> {
         let request: Arc<str> = jwt.split_whitespace().collect::<String>().into();
+        let DeleteRequest { issued_at: requested_at, accounts, .. } =
+            self.check_request(&request)?;
+        // A request from the future must not block the account's return.
+        let requested_at = requested_at.min(unix_seconds(stamp));
         let delete = |key| {
             // A JWT with a later stamp has overtaken the request.
             let present =
@@ -212,10 +223,11 @@ impl Registry {
                 .map(|rank| (rank.issued_at, rank.digest))
                 .or(earlier)
                 .unwrap_or((i64::MIN, 0));
+            let issued_at = issued_at.max(requested_at);
             let record = Deletion { stamp, issued_at, digest, request: Arc::clone(&request) };
             (key, self.is_news(key, &record).then_some(Change::Delete(key, record)))
         };
-        Ok(self.check_request(&request)?.accounts.into_iter().map(delete).collect())
+        Ok(accounts.into_iter().map(delete).collect())
     }
 
     /// Plans to take another server's record of a deletion. Returns `None` if it is no news.

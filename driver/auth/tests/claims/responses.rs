@@ -81,7 +81,7 @@ fn xkey(secret: &SecretKey) -> PublicKey {
 }
 
 #[test]
-fn an_xkey_encrypts_the_request_and_authenticates_the_response() {
+fn an_xkey_encrypts_the_request_and_the_response() {
     let [service, intruder, server] = [7, 8, 4].map(|seed| SecretKey::from([seed; 32]));
     let login = Login::with(Some(xkey(&service)), Applicant::default());
     let header = format!("NATS/1.0\r\nNats-Server-Xkey: {}\r\n\r\n", xkey(&server));
@@ -97,9 +97,10 @@ fn an_xkey_encrypts_the_request_and_authenticates_the_response() {
     let valid = issue(&issuer(), &login.response(&json!({})));
     let own_name = json!({ "iss": stranger().public().to_string() });
     let foreign = issue(&stranger(), &login.response(&own_name));
-    for response in [seal(&service, &valid), seal(&service, &foreign), valid.clone().into()] {
+    for response in [seal(&service, &valid), valid.clone().into()] {
         assert_eq!(login.judge(response).unwrap().account, "APP");
     }
+    assert_refused(login.judge(seal(&service, &foreign)), "expected the configured issuer");
     assert_refused(login.judge(foreign), "expected the configured issuer");
     assert_refused(login.judge(seal(&intruder, &valid)), "not encrypted with the xkey");
     assert_refused(login.judge("xkv1"), "not encrypted with the xkey");

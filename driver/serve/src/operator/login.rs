@@ -41,16 +41,18 @@ pub(crate) async fn log_in(
         let account = account
             .cloned()
             .ok_or_else(|| Failure::Refused("the account's authorization has changed".into()))?;
+        let is_strict = standing.registry.has_strict_operator(&account);
         let Answer { callout, applicant, user_key, payload } = answer;
-        let credential =
-            aside::compute(move || callout.judge_for(wall_clock(), &account, user_key, &payload))
-                .await??;
+        let credential = aside::compute(move || {
+            callout.judge_for(wall_clock(), (&account, is_strict), user_key, &payload)
+        })
+        .await??;
         admit(shared, authority, &services.zone, &applicant, &credential).await
     };
     admit_anew.await.map(|(pass, _)| pass).map_err(|failure| failure.of_callout(&settings.account))
 }
 
-/// Verifies the client's JWT. As in nats-server, the default sentinel replaces a missing or invalid one.
+/// Verifies the client's JWT. As in nats-server, the default sentinel stands in if it offers no user's JWT.
 fn verify(
     standing: &Standing,
     mut applicant: Applicant,
@@ -60,7 +62,7 @@ fn verify(
         jwt => Credential::verify(jwt, &applicant).map_err(|refusal| refusal.to_string()),
     };
     let credential = match (own, &standing.mode.default_sentinel) {
-        (Err(_), Some(sentinel)) => {
+        (Err(_), Some(sentinel)) if !Credential::is_offered_in(&applicant.connect.jwt) => {
             applicant.connect.jwt = sentinel.to_string();
             Credential::verify(sentinel, &applicant).map_err(|refusal| refusal.to_string())
         }

@@ -37,8 +37,7 @@ const LOGINS: [&str; 8] = [
     r#""auth_token":"q","#,
 ];
 const SUBJECTS: [&str; 4] = ["a.x", "a.y", "a.x.z", "b"];
-/// Not `a.>`, which nats-server refuses beside a denial of `a.*` only before 2.15.4.
-const FILTERS: [&str; 6] = ["a.x", "a.y", "b", "a.*", "a.*.>", "*.x"];
+const FILTERS: [&str; 7] = ["a.x", "a.y", "b", "a.*", "a.>", "a.*.>", "*.x"];
 
 #[derive(Clone, Debug)]
 enum Part {

@@ -88,9 +88,6 @@ fn draw(random: &mut Random) -> Vec<Step> {
     let step = |sid: usize| {
         let (who, subject) = (pick(random, &clients), pick(random, &SUBJECTS));
         let (filter, queue) = (pick(random, &FILTERS), pick(random, &["", "", "q", "q", "r"]));
-        // nats-server refuses that filter beside such a denial only before 2.15.4.
-        let hides_two_tokens = who.hidden.split(' ').next() == Some("a.*");
-        let filter = if hides_two_tokens && filter == "a.>" { "a.x.>" } else { filter };
         match random.below(50) {
             0..18 => Step::Subscribe(sid, Subscription { who, filter, queue }),
             18..27 => Step::Unsubscribe(random.below(sid + 1), random.below(4)),
