@@ -100,13 +100,13 @@ impl Token {
 
     /// Whether a text is a JWT that states this type. Nothing else is checked, not even its signature.
     pub(crate) fn states_type(token: &str, expected: &str) -> bool {
-        let read = || {
+        let read = || -> Result<bool, Refusal> {
             require(token.len() <= MAX_TOKEN, "it is larger than 1 MiB")?;
             let payload = token.split('.').nth(1).unwrap_or_default();
             let document = Document::parse(&decode_part(payload.as_bytes())?)?;
             Ok(type_and_version(document.fields())?.0 == expected)
         };
-        read().unwrap_or_else(|_: Refusal| false)
+        read().unwrap_or(false)
     }
 
     /// Like [`decode`](Self::decode), for the claims that have a version.

@@ -130,9 +130,7 @@ impl RaftLogStorage<C> for Log {
         log.extend(entries);
         match &self.writer {
             None => callback.io_completed(Ok(())),
-            Some(writer) => {
-                _ = writer.send((postcard::to_vec(&log[first..]).unwrap(), callback))
-            }
+            Some(writer) => _ = writer.send((postcard::to_vec(&log[first..]).unwrap(), callback)),
         }
         Ok(())
     }
