@@ -19,7 +19,7 @@ use futures_util::{Stream, StreamExt, TryStreamExt};
 use openraft::alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse};
+use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse};
 use openraft::raft::{StreamAppendResult, VoteRequest, VoteResponse};
 use openraft::storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMachine};
 use openraft::{BasicNode, Config, EntryPayload, LogState, RaftLogReader, RaftNetworkFactory};
@@ -199,13 +199,15 @@ enum Request {
 
 #[derive(Serialize, Deserialize)]
 enum Response {
-    Append(AppendEntriesResponse<C>),
+    Append(StreamAppendResult<C>),
     Vote(VoteResponse<C>),
 }
 
 async fn respond(raft: &Raft, request: Request) -> Response {
     match request {
-        Request::Append(it) => Response::Append(raft.append_entries(it).await.unwrap()),
+        Request::Append(it) => {
+            Response::Append(raft.append_entries(it).await.unwrap().map_err(Into::into))
+        }
         Request::Vote(it) => Response::Vote(raft.vote(it).await.unwrap()),
     }
 }
@@ -276,11 +278,11 @@ impl Peer {
     async fn append(
         &self,
         request: AppendEntriesRequest<C>,
-    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
+    ) -> Result<AppendResult<C>, RPCError<C>> {
         let Response::Append(it) = self.call(Request::Append(request)).await? else {
             unreachable!()
         };
-        Ok(it)
+        Ok(it.map_err(Into::into))
     }
 }
 
@@ -291,7 +293,7 @@ impl RaftNetworkV2<C> for Peer {
         &mut self,
         request: AppendEntriesRequest<C>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
+    ) -> Result<AppendResult<C>, RPCError<C>> {
         self.append(request).await
     }
 
@@ -299,20 +301,13 @@ impl RaftNetworkV2<C> for Peer {
         &'s mut self,
         requests: S,
         _: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<C>, RPCError<C>>>, RPCError<C>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<C>, RPCError<C>>>, RPCError<C>>>
     where
         S: Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
     {
         let responses = match &*self {
             Self::Local(raft) => raft.stream_append(requests).map(|it| Ok(it.unwrap())).boxed(),
-            peer => {
-                let append = move |request: AppendEntriesRequest<C>| async move {
-                    let previous = request.prev_log_id;
-                    let last = request.entries.last().map(|entry| entry.log_id).or(previous);
-                    Ok(peer.append(request).await?.into_stream_result(previous, last))
-                };
-                requests.map(append).buffered(PIPELINE).boxed()
-            }
+            peer => requests.map(|request| peer.append(request)).buffered(PIPELINE).boxed(),
         };
         Box::pin(async { Ok(responses) })
     }
