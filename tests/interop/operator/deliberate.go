@@ -12,8 +12,6 @@ import (
 type deliberateDifference string
 
 const (
-	untrustedPush     deliberateDifference = "a push from an untrusted issuer is refused"
-	olderPush         deliberateDifference = "a push that is older than the stored token is refused"
 	expiredPush       deliberateDifference = "a push that has expired ends the account"
 	repeatedKey       deliberateDifference = "a repeated JSON key is refused"
 	noSubscriptions   deliberateDifference = "a client that may have no subscriptions is refused at once"
@@ -87,11 +85,6 @@ func (t *trial) pushUpdate(d *document, part, changes string, clients ...*client
 	return outcome
 }
 
-func hasTrustedIssuer(d *document, part string) bool {
-	issuer := d.text(part + ".iss")
-	return issuer == d.keys.key("O:operator").public || issuer == d.keys.key("O:signer").public
-}
-
 // allowsNoSubscriptions tells whether the limit of a user, of its scope or of the part account admits no subscription.
 func allowsNoSubscriptions(d *document, part string) bool {
 	user, userErr := jwt.DecodeUserClaims(d.token(part))
@@ -138,16 +131,11 @@ func deliberateCases() (cases []testCase) {
 			run(t, d, t.mustLogIn(d, "user"))
 		}})
 	}
-	refusesPush := func(rule deliberateDifference, changes string) {
-		add(rule, ": "+changes, func(t *trial, d *document, user *client) {
-			outcome := t.push(d.apply(`account.nats.revocations={"*":<now+0>}`, changes), "account")
-			later := t.connect("later", d, "user")
-			t.recordDeliberate(rule, outcome+"; "+fate(user)+"; "+fate(later), pushRefused+"; open; open")
-		})
-	}
-	refusesPush(olderPush, `account.iat=<now-1001>`)
-	refusesPush(untrustedPush, `account.iat=<now-999> & account.iss="<O:stranger>"`)
-	refusesPush(repeatedKey, `account.iat=<now-999> & account_signing.repeat="name"`)
+	add(repeatedKey, " in an account", func(t *trial, d *document, user *client) {
+		outcome := t.push(d.reissue("account").apply(`account.nats.revocations={"*":<now+0>}`, `account_signing.repeat="name"`), "account")
+		later := t.connect("later", d, "user")
+		t.recordDeliberate(repeatedKey, outcome+"; "+fate(user)+"; "+fate(later), pushRefused+"; open; open")
+	})
 	add(repeatedKey, " in a user", func(t *trial, d *document, _ *client) {
 		c := t.connect("repeated", d.apply(`user_signing.repeat="name"`), "user")
 		t.recordDeliberate(repeatedKey, fate(c), authorizationViolation)

@@ -57,11 +57,7 @@ func randomLoginCases() (cases []testCase) {
 // tryLogin pushes an account, logs its user in, and probes. It returns whether the user was admitted.
 func (t *trial) tryLogin(changes string) bool {
 	d := newDocument(t.keys, accountClaims("account"), userClaims("user", "account"), abbreviations.Replace(changes))
-	if outcome := t.push(d, "account"); hasTrustedIssuer(d, "account") {
-		t.record("push", outcome)
-	} else {
-		t.recordDeliberate(untrustedPush, outcome, pushRefused)
-	}
+	t.record("push", t.push(d, "account"))
 	if allowsNoSubscriptions(d, "user") {
 		t.logInWithoutSubscriptions("user", d, "user")
 		return false

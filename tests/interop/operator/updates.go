@@ -17,6 +17,7 @@ var accountUpdates = []string{
 	`signed.iat=<now-10> => account.nats.revocations.*=<now-500>`, `plain.iat= => account.nats.revocations.<U:plain>=1`,
 	// Signing keys and scopes.
 	`account.nats.strict_signing_key_usage=true`,
+	`account.iat=<now-1001> & account.nats.revocations.*=<now+0>`, `account.iss="<O:stranger>" & account.nats.revocations.*=<now+0>`,
 	`account.nats.signing_keys=[]`, `account_scope=`, `account.nats.signing_keys=["<A:account-signer>","<A:added>"]`,
 	`account.nats.signing_keys=["<A:replacement>"]`, `account_scope= & account.nats.signing_keys=["<A:account-signer>","<A:account-scoped>"]`,
 	`account.nats.signing_keys=[{"kind":"user_scope","key":"<A:account-signer>"}]`,

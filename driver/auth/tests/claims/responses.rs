@@ -58,6 +58,7 @@ fn a_malformed_token_is_refused_with_a_short_cause() {
         (format!("{valid}="), "invalid base64"),
         (valid[..valid.len() - 4].into(), "its signature is invalid"),
         (with_header(r#"{"typ":"JWT","alg":"none"}"#), "alg: expected ed25519-nkey"),
+        (with_header(r#"{"typ":"JWT","alg":"ML-DSA-44"}"#), "--alg ed25519"),
         (with_header(r#"{"alg":"ed25519-nkey"}"#), "typ: expected JWT"),
         (with_header(r#"{"typ":"jwt","alg":"ed25519"}"#), "its signature is invalid"),
         (issuer().issue(b"[]"), "expected a JSON object"),
