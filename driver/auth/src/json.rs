@@ -49,8 +49,15 @@ impl<'a> Fields<'a> {
         self.matching(key).any(|value| !value.is_null())
     }
 
-    pub(crate) fn to_document(self) -> Document {
-        Document(self.0.clone())
+    /// Copies an object, without the entries that `omit` selects.
+    pub(crate) fn to_document(self, omit: impl Fn(&str, Fields<'_>) -> bool) -> Document {
+        let mut entries = self.0.as_object().cloned().unwrap_or_default();
+        entries.retain(|key, value| !omit(key, Fields(value)));
+        Document(Value::Object(entries))
+    }
+
+    pub(crate) fn is_empty_object(self) -> bool {
+        self.0.as_object().is_some_and(Map::is_empty)
     }
 
     fn get<T>(

@@ -14,7 +14,7 @@ use crate::refusal::{Refusal, require};
 use crate::times::{Zone, check_times};
 use crate::token::Token;
 
-const NO_LIMIT: i64 = -1;
+pub(crate) const NO_LIMIT: i64 = -1;
 
 /// The rights of an admitted client.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -22,6 +22,8 @@ var accountUpdates = []string{
 	`account.nats.signing_keys=["<A:replacement>"]`, `account_scope= & account.nats.signing_keys=["<A:account-signer>","<A:account-scoped>"]`,
 	`account.nats.signing_keys=[{"kind":"user_scope","key":"<A:account-signer>"}]`,
 	`template.pub.deny=["a.x"]`, `template.subs=50`, `account_scope.role="other"`, `account_scope.description="changed"`,
+	// nsc writes these defaults at its first edit after it has created a scope.
+	`account_scope.template={} => account_scope.template={"pub":{},"sub":{},"subs":-1,"data":-1,"payload":-1} & account_scope.description=""`,
 	`template.pub.allow=["t.{{account-tag(region)}}"] => account.nats.tags=["region:red"]`,
 	// Default permissions.
 	`account.nats.default_permissions.pub.deny=["a.x"]`, `account.nats.default_permissions.sub.deny=["a.x"]`,

@@ -7,15 +7,20 @@ use crate::json::{Document, Fields};
 use crate::key::{KeyKind, PublicKey};
 use crate::permissions::Stated;
 use crate::refusal::{Refusal, require};
-use crate::user::Terms;
+use crate::user::{NO_LIMIT, Terms};
 
 /// The terms that a signing key imposes on all its users, with their description.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Scope(Document);
+pub(crate) struct Scope {
+    /// It has no entries that state a default, so that those do not count as a change.
+    template: Document,
+    role: Box<str>,
+    description: Box<str>,
+}
 
 impl Scope {
     pub(crate) fn terms(&self) -> Terms<'_> {
-        Terms::of_scope(self.0.fields().object("template").unwrap_or(Fields::NONE))
+        Terms::of_scope(self.template.fields())
     }
 }
 
@@ -61,7 +66,17 @@ fn read_scope(fields: Fields<'_>) -> Result<Scope, Refusal> {
     Terms::of_scope(template).are_empty()?;
     template.objects("times")?;
     template.texts("allowed_connection_types")?;
-    fields.text("role")?;
-    fields.text("description")?;
-    Ok(Scope(fields.to_document()))
+    Ok(Scope {
+        template: template.to_document(is_default),
+        role: fields.text("role")?.into(),
+        description: fields.text("description")?.into(),
+    })
+}
+
+fn is_default(key: &str, value: Fields<'_>) -> bool {
+    match key {
+        "subs" | "data" | "payload" => value.as_integer() == Some(NO_LIMIT),
+        "pub" | "sub" => value.is_empty_object(),
+        _ => false,
+    }
 }
