@@ -127,6 +127,11 @@ pub fn operator(input: &[u8]) {
     checked(Operator::decode(&jwt));
     checked(registry.plan_deletions(&jwt, now()));
     assert!(checked(registry.plan_deletions(&text, now())).is_none());
+    let tombstone = |text| Deletion::of_tombstone(now(), keys.get("EXPORTER").public(), text);
+    assert!(tombstone(&text).is_none());
+    if let Some(record) = tombstone(&jwt) {
+        assert_eq!(Deletion::parse(&record.to_string()).as_ref(), Ok(&record));
+    }
     if let Some(record) = checked(Deletion::parse(&text)) {
         assert_eq!(Deletion::parse(&record.to_string()).as_ref(), Ok(&record));
         assert!(

@@ -166,7 +166,7 @@ fn check_header(header: Fields<'_>) -> Result<(), Refusal> {
     match &*algorithm.to_ascii_lowercase() {
         "ed25519" | "ed25519-nkey" => Ok(()),
         other if other.starts_with("ml-dsa") => Err(Refusal::new(
-            "alg: post-quantum keys are not supported: create the keys with `nsc add operator --alg ed25519`",
+            "alg: post-quantum keys are not supported: create a new operator with `nsc add operator --alg ed25519`",
         )),
         _ => Err(Refusal::quoting("alg: expected ed25519-nkey, found", algorithm)),
     }

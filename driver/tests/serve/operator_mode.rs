@@ -103,6 +103,29 @@ async fn each_refusal_has_its_cause_in_the_log() {
     assert!(!servers.log(0).contains(&valid.jwt));
 }
 
+/// Since 2.15.4, nats-server leaves the operator's request in `KEY.jwt.deleted`.
+#[tokio::test]
+async fn an_account_that_nats_server_has_deleted_stays_deleted() {
+    let (mut servers, operator, shop) = (Servers::new(), Operator::new(), KeyPair::new_account());
+    let (user, address, deleted_at) = (User::of(&shop), servers.address(0), now() - 10);
+    let issued_at = |time: u64| operator.account(&shop, &json!({ "iat": time }));
+    let dir = servers.file(0, "jwt");
+    std::fs::create_dir_all(&dir).unwrap();
+    let request = operator.deletion_with(&shop, &json!({ "iat": deleted_at }));
+    std::fs::write(dir.join(format!("{}.jwt.deleted", shop.public_key())), request).unwrap();
+    let old = issued_at(deleted_at);
+    let conf = operator.conf(&full(&servers, 0), &[(&shop, &old)]);
+    servers.start(0, &conf, &[]).await;
+    assert_eq!(user.apply(&address).await.1, REFUSED);
+    let refusal = operator.ask(address.clone(), "UPDATE", &old, 1).await;
+    assert_contains(&refusal[0]["error"]["description"], "older than the account's deletion");
+
+    operator.change(&servers, "UPDATE", &issued_at(deleted_at + 1), 1).await;
+    servers.kill(0);
+    servers.start(0, &conf, &[]).await;
+    user.admitted(&address).await;
+}
+
 #[tokio::test]
 async fn an_account_keeps_its_streams_while_it_is_expired_deleted_damaged_or_without_jetstream() {
     let (mut servers, operator, shop) = (Servers::new(), Operator::new(), KeyPair::new_account());

@@ -107,6 +107,18 @@ impl Deletion {
         read().ok_or_else(|| Refusal::new("expected three numbers and a JWT"))
     }
 
+    /// Reads the operator's request that nats-server has kept in place of an account's JWT. Returns `None`
+    /// for any other text: before 2.15.4 it kept the JWT itself, which a push could restore.
+    pub fn of_tombstone(now: Time, key: PublicKey, text: &str) -> Option<Self> {
+        let request: Arc<str> = text.split_whitespace().collect::<String>().into();
+        let decoded =
+            DeleteRequest::decode(&request).ok().filter(|it| it.accounts.contains(&key))?;
+        let seconds = decoded.issued_at.clamp(0, unix_seconds(now));
+        let stamp = Time::ZERO + Duration::from_secs(seconds.unsigned_abs());
+        // The deleted JWT is unknown, so this covers all of the request's second, as in nats-server.
+        Some(Self { stamp, issued_at: seconds + 1, digest: 0, request })
+    }
+
     fn covers(&self, jwt: Rank) -> bool {
         jwt.stamp <= self.stamp || jwt.digest == self.digest || jwt.issued_at < self.issued_at
     }

@@ -49,8 +49,8 @@ impl Books {
             if mode.trust.system_account.is_some_and(|key| !listing.jwts.contains(&key)) {
                 registry.await_system_account();
             }
-            for key in listing.deletions {
-                registry.apply(Change::Delete(key, directory.deletion(key).map_err(unusable)?));
+            for (key, record) in directory.deletions(&listing).map_err(unusable)? {
+                registry.apply(Change::Delete(key, record));
             }
             for key in listing.jwts {
                 if let Err(why) = load(&mut registry, &directory, key) {

@@ -2,7 +2,9 @@
 //!
 //! `KEY.jwt` has an account's JWT. Its time of modification is that JWT's stamp.
 //! `KEY.deletion` has a version line and the record of the account's last deletion.
+//! `KEY.jwt.deleted` has a deleted JWT, or the request for which nats-server has deleted it.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -13,9 +15,11 @@ use jetwake::Time;
 use jetwake_auth::{Deletion, KeyKind, PublicKey};
 
 use crate::config::operator::FullResolver;
+use crate::shared::wall_clock;
 
 const JWT: &str = "jwt";
 const DELETION: &str = "deletion";
+const TOMBSTONE: &str = "jwt.deleted";
 const DELETION_VERSION: &str = "jetwake deletion 1\n";
 /// Maximum bytes that are read of a file. A token has at most half as many.
 const MAX_FILE: u64 = 2 << 20;
@@ -27,6 +31,7 @@ pub(super) struct Directory<'a>(pub(super) &'a FullResolver);
 pub(super) struct Listing {
     pub(super) jwts: Vec<PublicKey>,
     pub(super) deletions: Vec<PublicKey>,
+    pub(super) tombstones: Vec<PublicKey>,
 }
 
 /// Adds a file's name to an error.
@@ -77,6 +82,7 @@ impl Directory<'_> {
             match (PublicKey::parse(KeyKind::Account, key), extension) {
                 (Some(key), JWT) => listing.jwts.push(key),
                 (Some(key), DELETION) => listing.deletions.push(key),
+                (Some(key), TOMBSTONE) => listing.tombstones.push(key),
                 _ => {}
             }
         }
@@ -88,7 +94,23 @@ impl Directory<'_> {
         read(&self.jwt_path(key)).map(|(text, stamp)| (text.trim().into(), stamp))
     }
 
-    pub(super) fn deletion(&self, key: PublicKey) -> io::Result<Deletion> {
+    /// The last deletion of each listed account, by jetwake or by nats-server.
+    pub(super) fn deletions(&self, listing: &Listing) -> io::Result<BTreeMap<PublicKey, Deletion>> {
+        let mut all = BTreeMap::new();
+        for key in &listing.deletions {
+            all.insert(*key, self.deletion(*key)?);
+        }
+        for key in &listing.tombstones {
+            let (text, _) = read(&self.path(*key, TOMBSTONE))?;
+            let record = Deletion::of_tombstone(wall_clock(), *key, &text);
+            all.extend(
+                record.filter(|it| all.get(key).is_none_or(|own| own < it)).map(|it| (*key, it)),
+            );
+        }
+        Ok(all)
+    }
+
+    fn deletion(&self, key: PublicKey) -> io::Result<Deletion> {
         let path = self.path(key, DELETION);
         let (text, _) = read(&path)?;
         let record = text
@@ -112,7 +134,7 @@ impl Directory<'_> {
         let removed = match self.0.hard_delete {
             _ if !path.exists() => Ok(()),
             true => fs::remove_file(&path),
-            false => fs::rename(&path, self.path(key, "jwt.deleted")),
+            false => fs::rename(&path, self.path(key, TOMBSTONE)),
         };
         removed.map_err(about(&path))
     }

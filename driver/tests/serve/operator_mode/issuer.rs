@@ -78,9 +78,13 @@ impl Operator {
     }
 
     pub(super) fn deletion(&self, account: &KeyPair) -> String {
+        self.deletion_with(account, &json!({}))
+    }
+
+    pub(super) fn deletion_with(&self, account: &KeyPair, changes: &Value) -> String {
         let claims =
             json!({ "sub": self.key.public_key(), "nats": { "accounts": [account.public_key()] } });
-        sign(&self.key, claims, &json!({}))
+        sign(&self.key, claims, changes)
     }
 
     /// A configuration with this resolver, which preloads the system account and these JWTs.
