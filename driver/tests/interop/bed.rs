@@ -430,6 +430,20 @@ pub(crate) async fn granted(client: &Client, subject: &str, request: &Value) -> 
     eventually(subject, async || api(client, subject, request).await).await
 }
 
+/// Deletes a stream or a message. nats-server does not respond to the deletion of a stream without a
+/// leader, although it performs it. After a silence, "not found" is therefore a success.
+pub(crate) async fn delete(client: &Client, subject: &str, request: &Value) {
+    let mut was_unanswered = false;
+    eventually(subject, async || {
+        let Err(error) = api(client, subject, request).await else { return Ok(()) };
+        was_unanswered |= error.is_string();
+        let description = error["description"].as_str().unwrap_or_default();
+        let is_gone = description.contains("not found") || description.contains("no message");
+        ensure(was_unanswered && is_gone, error)
+    })
+    .await;
+}
+
 /// Creates a stream. A leader that does not know all servers yet refuses that at first.
 pub(crate) async fn create(client: &Client, config: &Value) {
     let name = config["name"].as_str().expect("a stream has a name");

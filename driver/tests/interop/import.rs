@@ -173,9 +173,9 @@ async fn a_server_swaps_goes_back_and_swaps_again(release: Release) {
         reaches(&client, copy, "last_seq", 9).await;
     }
     // No remaining message shows the source's position, and only the index that a key is gone.
-    granted(&client, "STREAM.MSG.DELETE.SUM", &json!({"seq": 9, "no_erase": true})).await;
+    bed::delete(&client, "STREAM.MSG.DELETE.SUM", &json!({"seq": 9, "no_erase": true})).await;
     granted(&client, "STREAM.PURGE.SUM", &none).await;
-    granted(&client, "STREAM.MSG.DELETE.KV", &json!({"seq": 7})).await;
+    bed::delete(&client, "STREAM.MSG.DELETE.KV", &json!({"seq": 7})).await;
     consume(&client, "S", &[true, false, true]).await;
     consume(&client, "Q", &[true, false, true]).await;
     reaches(&client, "Q", "messages", 3).await;
@@ -205,7 +205,7 @@ async fn a_server_swaps_goes_back_and_swaps_again(release: Release) {
         let next = granted(&client, &format!("STREAM.MSG.GET.{copy}"), &json!({"seq": 10})).await;
         assert_eq!(next["message"]["subject"], "S.new");
     }
-    granted(&client, "STREAM.DELETE.KV", &none).await;
+    bed::delete(&client, "STREAM.DELETE.KV", &none).await;
     let after = dump(&client).await;
     bed.stop(0);
     swap(&mut bed, 0, &[]);
@@ -299,9 +299,7 @@ async fn a_cluster_takes_the_best_replicas(release: Release) {
     // The last server wins a tie, so it is the one to miss the further changes.
     bed.stop(2);
     bed.leader(META).await;
-    // nats-server does not respond to the deletion of a stream whose leader has just stopped.
-    store(&client, "GONE.late", "").await;
-    granted(&client, "STREAM.DELETE.GONE", &none).await;
+    bed::delete(&client, "STREAM.DELETE.GONE", &none).await;
     store(&client, "S.late", "").await;
     store(&client, "UNLOGGED.late", "").await;
     let unlogged = |server| stream_file(&bed, server, "UNLOGGED/msgs/1.blk");
@@ -353,7 +351,7 @@ async fn a_cluster_takes_the_best_replicas(release: Release) {
 
     // A server that loses jetwake's files does not import its store again.
     for name in ["R1A", "R1B", "R1C"] {
-        granted(&client, &format!("STREAM.DELETE.{name}"), &none).await;
+        bed::delete(&client, &format!("STREAM.DELETE.{name}"), &none).await;
     }
     bed.stop(2);
     fs::remove_dir_all(bed.dir(2).join("jetstream/$G/_jetwake")).unwrap();
@@ -587,10 +585,11 @@ async fn deleted_streams_and_messages_stay_deleted() {
     create(&client, &config("MET")).await;
     bed.stop(2);
     bed.leader(META).await;
-    granted(&client, "STREAM.DELETE.AGAIN", &json!({})).await;
+    bed::delete(&client, "STREAM.DELETE.AGAIN", &json!({})).await;
     fill(&client, config("AGAIN"), 2, 7).await;
     for seq in 7..=12 {
-        granted(&client, "STREAM.MSG.DELETE.HOLE", &json!({"seq": seq, "no_erase": true})).await;
+        bed::delete(&client, "STREAM.MSG.DELETE.HOLE", &json!({"seq": seq, "no_erase": true}))
+            .await;
     }
     let before = dump(&client).await;
     (0..2).for_each(|server| bed.kill(server));

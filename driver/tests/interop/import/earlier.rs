@@ -9,7 +9,7 @@ use super::{
     assert_dump, consume, dump, files, fill, first_client, reaches, serve, single, swap,
     swap_cluster,
 };
-use crate::bed::{Bed, Plan, Release, create, granted, nats_tool, store};
+use crate::bed::{self, Bed, Plan, Release, create, granted, nats_tool, store};
 use crate::support::{Ports, Run, jetwake, tree, utf8};
 
 with_both_releases!(
@@ -118,7 +118,7 @@ async fn an_encrypted_store_stays_encrypted(release: Release) {
             5,
         )
         .await;
-        granted(&client, "STREAM.MSG.DELETE.KV", &json!({"seq": 7, "no_erase": true})).await;
+        bed::delete(&client, "STREAM.MSG.DELETE.KV", &json!({"seq": 7, "no_erase": true})).await;
         consume(&client, "S", &[true, false, true]).await;
         let before = dump(&client).await;
         (0..servers).for_each(|server| bed.stop(server));
@@ -163,7 +163,7 @@ async fn a_backup_from_before_2_15_restores() {
     let client = bed.client(0).await;
     let delete = async |stream: &str, seq: u64, no_erase: bool| {
         let request = json!({"seq": seq, "no_erase": no_erase});
-        granted(&client, &format!("STREAM.MSG.DELETE.{stream}"), &request).await;
+        bed::delete(&client, &format!("STREAM.MSG.DELETE.{stream}"), &request).await;
     };
     // The removals are in later blocks than their messages, and the stream is then filled to its limit.
     let full = json!({"name": "FULL", "max_bytes": 100_000, "max_msgs": 16, "compression": "s2"});

@@ -15,7 +15,7 @@ use serde_json::json;
 use super::{
     assert_dump, consume, dump, fetch, fill, first_client, single, stream_file, swap, swap_cluster,
 };
-use crate::bed::{Bed, META, Plan, Release, api, create, granted, publish, store};
+use crate::bed::{self, Bed, META, Plan, Release, api, create, granted, publish, store};
 use crate::random::seeds;
 use crate::support::{
     Ports, Processes, Run, assert_contains, ensure, eventually, jetwake, tree, utf8,
@@ -29,7 +29,7 @@ async fn what_nats_server_rebuilds_or_completes_is_no_obstacle() {
         fill(&client, json!({"name": name}), 3, 5).await;
     }
     // nats-server 2.15.3 then writes an index that contradicts itself.
-    granted(&client, "STREAM.MSG.DELETE.PURGED", &json!({"seq": 3})).await;
+    bed::delete(&client, "STREAM.MSG.DELETE.PURGED", &json!({"seq": 3})).await;
     granted(&client, "STREAM.PURGE.PURGED", &json!({"seq": 3})).await;
     store(&client, "PURGED.later", "").await;
     create(&client, &json!({"name": "SOURCED", "sources": [{"name": "INDEX"}]})).await;
@@ -186,7 +186,7 @@ impl Told {
             }
             (1, Some(next)) => {
                 let delete = json!({"seq": next, "no_erase": random.bits().is_multiple_of(2)});
-                granted(client, &format!("STREAM.MSG.DELETE.{stream}"), &delete).await;
+                bed::delete(client, &format!("STREAM.MSG.DELETE.{stream}"), &delete).await;
                 self.messages.remove(&next);
             }
             (2..6, Some(_)) => {
