@@ -106,6 +106,8 @@ impl Rig {
                 break;
             }
         }
+        // While the server has it in a queue group, it could take a message of the next login.
+        client.close();
         for (account, observer) in ACCOUNTS.iter().zip(&mut self.observers) {
             assert!(observer.may(""));
             seen.push(format!("{account} got {:?}", std::mem::take(&mut observer.received)));

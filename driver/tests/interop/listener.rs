@@ -7,7 +7,7 @@ mod routing;
 
 use std::fmt::Debug;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 use std::process::Command;
 use std::time::Duration;
 
@@ -128,6 +128,13 @@ impl Client {
             is_allowed &= !line.starts_with("-ERR");
         }
         false
+    }
+
+    /// Waits until the server has ended the connection, and with it the subscriptions.
+    pub(crate) fn close(mut self) {
+        // The server may have been first.
+        let _ = self.stream.get_ref().shutdown(Shutdown::Write);
+        while self.read().is_some() {}
     }
 }
 
