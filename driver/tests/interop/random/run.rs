@@ -82,6 +82,9 @@ async fn fast_batch(
     loop {
         let response = timeout(PATIENCE, responses.next()).await.ok().flatten();
         let response = response.ok_or(json!({"err_code": "the batch does not end"}))?;
+        if let Some(status) = response.status {
+            return Err(json!({"err_code": status.as_u16()}));
+        }
         let mut response: Value = serde_json::from_slice(&response.payload).expect("JSON");
         response["error"] = response["error"]["err_code"].clone();
         let kind = response["type"].clone();
