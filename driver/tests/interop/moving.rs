@@ -3,6 +3,8 @@
 mod clients;
 mod forwarding;
 mod limits;
+mod meanwhile;
+mod reclaiming;
 mod sides;
 mod tripwire;
 
@@ -211,6 +213,7 @@ async fn consumers_of_each_deliver_policy_keep_their_positions() {
 
     // nats-server positions a consumer of these policies only through a restore.
     sides.run("undo ORDERS").await.fails(1, "so pass --copy");
+    assert_contains(sides.run("status").await.succeeds(), "on new, with a retired copy on old");
     assert_eq!(consume(&client, "ORDERS", "new_idle", 1).await, [6]);
     sides.run("undo ORDERS --copy").await.succeeds();
     sides.forward().await;
@@ -305,6 +308,11 @@ async fn an_interest_stream_keeps_what_its_consumers_need(max_msgs: i64) {
     consume(&client, "S", "fast", 5).await;
     consume(&client, "S", "slow", 2).await;
     sides.run("switch S").await.succeeds();
+    // Under a size limit, acknowledged messages must not wait for the sweep.
+    if max_msgs < 0 {
+        sides.forward().await;
+        sides.run("sweep").await.succeeds();
+    }
     assert_eq!(new.config("S").await["retention"], "interest");
     new.await_count("S", 4).await;
     let moved = sides.new_client().await;
@@ -312,6 +320,8 @@ async fn an_interest_stream_keeps_what_its_consumers_need(max_msgs: i64) {
     new.await_count("S", 2).await;
 
     sides.run("undo S").await.succeeds();
+    sides.forward().await;
+    sides.run("sweep").await.succeeds();
     assert_eq!(fill(&client, "s.a", 1).await, 8);
     assert_eq!(consume(&client, "S", "slow", 3).await, [5, 6, 8]);
     assert_eq!(consume(&client, "S", "fast", 2).await, [6, 8]);
@@ -389,7 +399,10 @@ async fn sources_and_mirrors_follow_their_origin_and_copy_each_message_once() {
         let printed = sides.run(&format!("{verb} ORDERS")).await.succeeds();
         assert_contains(printed, "ARCHIVE copies nothing new until");
         fill(&client, "orders.new", 2).await;
-        sides.run("finish ORDERS").await.fails(1, "ARCHIVE still reads its retired copy");
+        sides
+            .run("finish ORDERS --unmapped")
+            .await
+            .fails(1, "ARCHIVE still reads its retired copy");
         for stream in ["ARCHIVE", "COPY"] {
             sides.run(&format!("{verb} {stream}")).await.succeeds();
         }
@@ -499,23 +512,6 @@ async fn a_pause_that_fails_gives_the_subjects_back() {
 }
 
 #[tokio::test]
-async fn a_pause_is_ended_without_the_new_side() {
-    let Some(mut sides) = Sides::start(1).await else { return };
-    let client = sides.old_client().await;
-    sides.old.create(orders(1)).await;
-    sides.old.declare("ORDERS", "C", json!({})).await;
-    let config = sides.old.config("ORDERS").await;
-    Stopped::at(&sides, "switch ORDERS --copy", "Nats-Expected-Last-Sequence").await.kill().await;
-    sides.run("reclaim ORDERS").await.fails(1, "new responds, so run undo");
-    sides.kill(1);
-    sides.run("reclaim ORDERS").await.succeeds();
-    assert_eq!(sides.old.config("ORDERS").await, config);
-    assert_eq!(fill(&client, "orders.new", 1).await, 1);
-    assert_eq!(consume(&client, "ORDERS", "C", 1).await, [1]);
-    sides.run("reclaim ORDERS").await.fails(1, "it is not in a switch to new");
-}
-
-#[tokio::test]
 async fn a_signal_ends_a_drain_and_leaves_no_consumer_paused_unseen() {
     let Some(sides) = Sides::start(1).await else { return };
     let (old, client) = (&sides.old, sides.old_client().await);
@@ -548,6 +544,49 @@ async fn a_copy_whose_target_falls_silent_gives_the_subjects_back() {
         sides.signal_new(Signal::CONT);
     };
     tokio::join!(stopped.go_on(), publisher).0.fails(1, "old serves the stream: the restore on");
+}
+
+#[tokio::test]
+async fn a_seal_whose_response_is_lost_is_repeated() {
+    let Some(sides) = Sides::start(1).await else { return };
+    sides.old.create(json!({ "name": "S", "allow_rollup_hdrs": true })).await;
+    let stopped = Stopped::at(&sides, "switch S", r#""sealed":true"#).await;
+    let mut sealed = sides.old.config("S").await;
+    sealed["sealed"] = true.into();
+    sides.old.call("STREAM.UPDATE.S", sealed).await;
+    stopped.go_on().await.succeeds();
+}
+
+#[tokio::test]
+async fn a_stream_stays_if_one_that_is_linked_to_it_cannot_follow() {
+    let Some(sides) = Sides::start(1).await else { return };
+    let sourcing = |name: &str, origins: &[&str]| {
+        // nats-server allows a cycle only if the filters differ.
+        let source = |origin: &&str| json!({ "name": origin, "filter_subject": origin });
+        let sources = Vec::from_iter(origins.iter().map(source));
+        json!({ "name": name, "sources": sources })
+    };
+    let cases = [
+        ("A", json!({ "name": "QUEUE", "retention": "interest" }), "QUEUE is linked to it"),
+        ("B", json!({ "name": "COUNT", "allow_msg_counter": true }), "COUNT is linked to it"),
+        (
+            "C",
+            sourcing("ORPHAN", &["NONE"]),
+            "ORPHAN is linked to it: it copies NONE, which is missing",
+        ),
+        ("D", sourcing("RING", &["SUM_D"]), "each of RING, SUM_D would have to follow another"),
+    ];
+    for (name, neighbour, why) in cases {
+        let sum = sourcing(&format!("SUM_{name}"), &[name, neighbour["name"].as_str().unwrap()]);
+        for config in [json!({ "name": name }), neighbour, sum] {
+            sides.old.create(config).await;
+        }
+        sides.run(&format!("switch {name}")).await.fails(1, why);
+        let status = sides.run("status").await.succeeds();
+        let line = status.lines().find(|line| line.starts_with(&format!("{name} ")));
+        assert_contains(line.expect("its line"), &format!("cannot be moved: {why}"));
+    }
+    assert_eq!(sides.new.call("STREAM.NAMES", Value::Null).await["total"], 0);
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::moving::{Move, SwitchOptions, reclaim};
+use crate::moving::{FinishOptions, Move, SwitchOptions, reclaim};
 use clap::{Args, Subcommand};
 
 use super::nats_access::NatsArguments;
@@ -50,7 +50,7 @@ enum MoveStep {
     Sweep,
     /// Drop a stream's mirror or, after its switch, move it back with everything written since.
     Undo(SwitchArguments),
-    /// End a stream's pause while the new cluster is down. What that has stored since is left behind.
+    /// End a stream's switch or undo while the new cluster is down. What that has stored since is left behind.
     Reclaim {
         /// The stream.
         #[arg(value_parser = name)]
@@ -66,6 +66,11 @@ enum MoveStep {
         /// many stop.
         #[arg(long)]
         end_pulls: bool,
+
+        /// Delete it although no mappings forward the old cluster's clients. One that declares the
+        /// stream there would then create a second one.
+        #[arg(long)]
+        unmapped: bool,
     },
 }
 
@@ -141,8 +146,9 @@ pub(super) fn run(arguments: MoveArguments) -> Result<(), Failure> {
             MoveStep::Sweep => sides().await?.sweep().await,
             MoveStep::Undo(undo) => sides().await?.undo(&undo.stream, undo.options()).await,
             MoveStep::Reclaim { stream } => reclaim(&access, from, to, &stream).await,
-            MoveStep::Finish { stream, end_pulls } => {
-                sides().await?.finish(&stream, end_pulls).await
+            MoveStep::Finish { stream, end_pulls, unmapped } => {
+                let options = FinishOptions { may_end_pulls: end_pulls, needs_mappings: !unmapped };
+                sides().await?.finish(&stream, options).await
             }
         }?)
     })

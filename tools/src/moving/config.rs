@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use super::Route;
-use super::info::{Config, StreamInfo, field, limit, text};
+use super::info::{Config, StreamInfo, clean_metadata, field, limit, text};
 use super::side::Side;
 
 /// In the metadata of a copy that is not yet promoted: the origin's domain and creation time.
@@ -19,6 +19,8 @@ const OWN: &str = "jetwake-move.config";
 const SOURCES: &str = "jetwake-move.sources";
 /// Also there, if the target's copy is a snapshot.
 pub(super) const RESTORED: &str = "jetwake-move.restored";
+/// In the metadata of a promoted copy: the retention that it gets when its consumers are in place.
+pub(super) const RETENTION: &str = "jetwake-move.retention";
 
 /// The prefix of the subjects that streams have while they take no publishes.
 pub(super) const PARKED: &str = "jetwake.move";
@@ -38,15 +40,14 @@ const MIRROR_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// What keeps a stream from being mirrored, if anything.
 pub(super) fn why_not_mirrored(stream: &StreamInfo) -> Option<&'static str> {
-    let (config, retention) = (&stream.config, text(&stream.config, "retention"));
-    let sizes = ["max_msgs", "max_bytes", "max_msgs_per_subject"];
-    let has_size_limit = sizes.iter().any(|key| limit(config, key).is_some());
+    let config = &stream.config;
+    let retention = stream.metadata(RETENTION).unwrap_or(text(config, "retention"));
     let consumer_limit = |key: &str| limit(field(config, "consumer_limits").as_object()?, key);
     let is_brief = |nanos| Duration::from_nanos(nanos) < MIRROR_THRESHOLD;
     if retention == "workqueue" {
         // A mirror would take its jobs.
         Some("a work queue")
-    } else if retention == "interest" && has_size_limit {
+    } else if retention == "interest" && has_size_limit(config) {
         // What it keeps until the mirror acknowledges would displace what its consumers need.
         Some("an interest stream with a size limit")
     } else if consumer_limit("max_ack_pending").is_some()
@@ -65,15 +66,12 @@ pub(super) fn serves(stream: &StreamInfo) -> bool {
     stream.metadata(FROM).or(stream.metadata(TO)).is_none()
 }
 
-pub(super) fn is_mirror(config: &Config) -> bool {
-    !field(config, "mirror").is_null()
+pub(super) fn has_size_limit(config: &Config) -> bool {
+    ["max_msgs", "max_bytes", "max_msgs_per_subject"].iter().any(|key| limit(config, key).is_some())
 }
 
-/// Removes the metadata of the servers and of the move.
-pub(super) fn clean_metadata(config: &mut Config) {
-    if let Some(Value::Object(metadata)) = config.get_mut("metadata") {
-        metadata.retain(|key, _| !key.starts_with("_nats.") && !key.starts_with("jetwake-move."));
-    }
+pub(super) fn is_mirror(config: &Config) -> bool {
+    !field(config, "mirror").is_null()
 }
 
 fn mark(config: &mut Config, key: &str, value: &str) {
@@ -94,6 +92,9 @@ pub(super) fn own(stream: &StreamInfo) -> Result<Config> {
     if let Some(saved) = stream.metadata(OWN) {
         config = serde_json::from_str(saved).with_context(|| format!("its metadata {OWN}"))?;
         config.insert("metadata".into(), field(&stream.config, "metadata").clone());
+    }
+    if let Some(retention) = stream.metadata(RETENTION) {
+        config.insert("retention".into(), retention.into());
     }
     clean_metadata(&mut config);
     Ok(config)
@@ -135,7 +136,11 @@ pub(super) fn sealed(retired: &StreamInfo) -> Config {
         // Clients refuse to open a bucket without a history, and so read no stale values.
         config = without(&config, &["max_msgs_per_subject", "discard_new_per_subject"]);
     }
-    config.insert("sealed".into(), true.into());
+    // The server changes the other options itself, and would refuse a repeated update without them.
+    config.remove("allow_rollup_hdrs");
+    for key in ["sealed", "deny_delete", "deny_purge"] {
+        config.insert(key.into(), true.into());
+    }
     config
 }
 
@@ -179,6 +184,7 @@ pub(super) fn promoted(own: &Config) -> Config {
     let mut config = without(own, &["placement"]);
     if text(own, "retention") == "interest" {
         config.insert("retention".into(), "limits".into());
+        mark(&mut config, RETENTION, "interest");
     }
     config
 }

@@ -1,7 +1,6 @@
 //! Moves a stream's consumers, with their configurations and positions.
 //!
-//! The move *holds* a consumer by pausing it until [`HELD`], a time by which it recognises its own
-//! pauses. A consumer on the target stays held until it has its position, and one on the origin from
+//! A consumer on the target stays [held](Hold) until it has its position, and one on the origin from
 //! then on. So they never deliver at once, and a consumer on the target that is not held is complete.
 
 use std::time::Duration;
@@ -11,17 +10,33 @@ use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::Route;
-use super::config::clean_metadata;
-use super::info::{ConsumerInfo, Refusal, field, text};
-use super::side::{Side, unless};
+use super::hold::Hold;
+use super::info::{Config, ConsumerInfo, Refusal, field, limit};
+use super::progress::warn;
+use super::side::{Side, is_transient, unless};
+use super::{Route, position};
 
-const HELD: &str = "2200-01-01T00:00:00Z";
 /// The number of consumers that are handled at a time.
 const WINDOW: usize = 32;
+/// The shortest `max_expires`, in nanoseconds. With it, a consumer lets no new pull wait.
+const CLOSED: u64 = 1_000_000;
 
-pub(super) fn is_held(consumer: &ConsumerInfo) -> bool {
-    text(&consumer.config, "pause_until") == HELD
+fn is_held(consumer: &ConsumerInfo) -> bool {
+    Hold::of(consumer).is_some()
+}
+
+fn is_closed(consumer: &ConsumerInfo) -> bool {
+    limit(&consumer.config, "max_expires") == Some(CLOSED)
+}
+
+/// Whether the target has taken a consumer over, and no client has changed it on the origin since.
+fn is_handed_over(consumer: &ConsumerInfo) -> bool {
+    match Hold::of(consumer) {
+        Some(hold @ Hold::HandedOver(_)) => {
+            hold == Hold::handed_over(consumer) || is_closed(consumer)
+        }
+        _ => false,
+    }
 }
 
 /// The consumers that move: those of applications, except for the ordered ones.
@@ -51,14 +66,18 @@ async fn pause(side: &Side, stream: &str, name: &str, until: &Value) -> Result<(
     unless(Refusal::NO_CONSUMER, paused).map(drop)
 }
 
+/// Creates a consumer as [`Hold::Unplaced`], or updates one, which keeps its own pause.
+async fn declare(side: &Side, stream: &str, name: &str, mut config: Config) -> Result<()> {
+    config.insert("pause_until".into(), Hold::Unplaced.until());
+    let request = json!({ "stream_name": stream, "config": config });
+    side.order(&format!("CONSUMER.CREATE.{stream}.{name}"), &request).await
+}
+
 /// Creates the consumers on the mirror, held. That shows what the target refuses, and keeps an
 /// application from creating them at another position.
 pub(super) async fn prepare(route: Route<'_>) -> Result<()> {
     let Route { stream, origin, target } = route;
     let consumers = movable(origin, stream).await?;
-    if !consumers.is_empty() && !target.can_reset() {
-        bail!("{} cannot position consumers: it needs nats-server 2.14", target.domain);
-    }
     for existing in movable(target, stream).await?.iter().filter(|existing| !is_held(existing)) {
         if consumers.iter().any(|consumer| consumer.name == existing.name) {
             bail!("a client has created the consumer {} on the mirror: delete it", existing.name);
@@ -66,8 +85,9 @@ pub(super) async fn prepare(route: Route<'_>) -> Result<()> {
     }
     discard(route).await?;
     for_each(&consumers, async |consumer| {
-        create(route, consumer).await?;
-        position(route, consumer, known_position(consumer).unwrap_or(1)).await
+        position::check(route, consumer)?;
+        declare(target, stream, &consumer.name, consumer.own_config()).await?;
+        position::set(route, consumer, position::known(consumer).unwrap_or(1)).await
     })
     .await
 }
@@ -81,76 +101,12 @@ pub(super) async fn discard(route: Route<'_>) -> Result<()> {
     for_each(consumers.iter().filter(|consumer| is_held(consumer)), delete).await
 }
 
-async fn create(route: Route<'_>, consumer: &ConsumerInfo) -> Result<()> {
-    let mut config = consumer.config.clone();
-    clean_metadata(&mut config);
-    config.insert("pause_until".into(), HELD.into());
-    let request = json!({ "stream_name": route.stream, "config": config });
-    route
-        .target
-        .order(&format!("CONSUMER.CREATE.{}.{}", route.stream, consumer.name), &request)
-        .await
-}
-
-/// The first sequence that a consumer has not had acknowledged, unless its info does not show that.
-fn known_position(consumer: &ConsumerInfo) -> Option<u64> {
-    let floor = consumer.ack_floor.stream_seq;
-    if consumer.delivered.consumer_seq == 0 {
-        Some(floor.max(consumer.delivered.stream_seq).saturating_add(1))
-    } else {
-        // A floor can be zero until the first ack, wherever the consumer has started.
-        (floor > 0 || !starts_by_contents(consumer)).then_some(floor.saturating_add(1))
-    }
-}
-
-/// Whether a consumer's start depends on what the stream held at its creation.
-fn starts_by_contents(consumer: &ConsumerInfo) -> bool {
-    matches!(text(&consumer.config, "deliver_policy"), "new" | "last" | "last_per_subject")
-}
-
-/// The position of a consumer on the origin that delivers nothing more.
-async fn final_position(route: Route<'_>, name: &str) -> Result<u64> {
-    let consumer = route.origin.consumer(route.stream, name).await?;
-    match known_position(&consumer) {
-        Some(position) => Ok(position),
-        None if !route.origin.can_reset() => Ok(1),
-        None => {
-            let reset = format!("CONSUMER.RESET.{}.{name}", route.stream);
-            let response: Value = route.origin.call(&reset, &Value::Null).await?;
-            response["reset_seq"].as_u64().context("its reset names no sequence")
-        }
-    }
-}
-
-/// Lets a consumer on the target, which has delivered nothing, start at a sequence.
-async fn position(route: Route<'_>, consumer: &ConsumerInfo, sequence: u64) -> Result<()> {
-    let reset = format!("CONSUMER.RESET.{}.{}", route.stream, consumer.name);
-    let policy = text(&consumer.config, "deliver_policy");
-    if starts_by_contents(consumer) {
-        // Only jetwake knows `force`.
-        let forced = route.target.order(&reset, &json!({ "seq": sequence, "force": true })).await;
-        return forced.with_context(|| {
-            let domain = &route.target.domain;
-            format!("{domain} cannot position it under the deliver policy {policy}, so pass --copy")
-        });
-    }
-    let is_before_start = |refusal: &Refusal| {
-        refusal.err_code == Refusal::INVALID_RESET && refusal.description.contains("below start")
-    };
-    match route.target.order(&reset, &json!({ "seq": sequence })).await {
-        // It stays at its configured start.
-        Err(error) if error.downcast_ref().is_some_and(is_before_start) => Ok(()),
-        reset => reset,
-    }
-}
-
 /// Holds the origin's consumers, and gives their clients some time to acknowledge what they have.
 /// A pause of their users' stays, so that it can move with them.
 pub(super) async fn hold(route: Route<'_>, drain: Duration) -> Result<()> {
     let Route { stream, origin, .. } = route;
-    let consumers = movable(origin, stream).await?;
-    let hold =
-        async |consumer: &ConsumerInfo| pause(origin, stream, &consumer.name, &HELD.into()).await;
+    let (consumers, until) = (movable(origin, stream).await?, Hold::Waiting.until());
+    let hold = async |consumer: &ConsumerInfo| pause(origin, stream, &consumer.name, &until).await;
     for_each(consumers.iter().filter(|consumer| !consumer.paused), hold).await?;
     let deadline = Instant::now() + drain;
     let has_pending = |consumer: &ConsumerInfo| consumer.num_ack_pending > 0;
@@ -160,75 +116,138 @@ pub(super) async fn hold(route: Route<'_>, drain: Duration) -> Result<()> {
     Ok(())
 }
 
-/// Resumes the origin's held consumers.
-pub(super) async fn release(route: Route<'_>) -> Result<()> {
+/// Resumes the origin's held consumers, and returns their number.
+pub(super) async fn release(route: Route<'_>) -> Result<usize> {
     let Route { stream, origin, .. } = route;
-    let consumers = movable(origin, stream).await?;
+    let mut consumers = movable(origin, stream).await?;
+    consumers.retain(is_held);
     let resume =
         async |consumer: &ConsumerInfo| pause(origin, stream, &consumer.name, &Value::Null).await;
-    for_each(consumers.iter().filter(|consumer| is_held(consumer)), resume).await
-}
-
-/// Lets the target's consumers take over from the origin's held ones, and returns their number.
-/// Those of a snapshot have their state already.
-pub(super) async fn hand_over(route: Route<'_>, is_restored: bool) -> Result<usize> {
-    let consumers = movable(route.origin, route.stream).await?;
-    replace(route, &consumers, is_restored).await?;
-    // What is still held was deleted on the origin during the switch.
-    discard(route).await?;
+    for_each(&consumers, resume).await?;
     Ok(consumers.len())
 }
 
-/// Hands over the consumers that clients have created on the retired origin, and returns their number.
-pub(super) async fn hand_over_late(route: Route<'_>) -> Result<usize> {
-    let mut consumers = movable(route.origin, route.stream).await?;
-    consumers.retain(|consumer| !is_held(consumer));
-    if !consumers.is_empty() {
-        replace(route, &consumers, false).await?;
-    }
-    Ok(consumers.len())
-}
-
-async fn replace(route: Route<'_>, consumers: &[ConsumerInfo], is_restored: bool) -> Result<()> {
+/// Lets the target take over the origin's consumers, and returns their number. Repeated later, it
+/// passes on those that clients have created or updated on the origin since.
+pub(super) async fn hand_over(route: Route<'_>) -> Result<usize> {
     let Route { stream, origin, target } = route;
-    let arrived = movable(target, stream).await?;
-    for_each(consumers, async |consumer| {
-        let name = &consumer.name;
-        let copy = arrived.iter().find(|copy| copy.name == *name);
-        if copy.is_none() {
-            create(route, consumer).await?;
+    let mut consumers = movable(origin, stream).await?;
+    consumers.retain(|consumer| !is_handed_over(consumer));
+    if consumers.is_empty() {
+        return Ok(0);
+    }
+    let copies = movable(target, stream).await?;
+    for_each(&consumers, async |consumer| {
+        let copy = copies.iter().find(|copy| copy.name == consumer.name);
+        if !matches!(Hold::of(consumer), Some(Hold::HandedOver(_))) {
+            take_over(route, consumer, copy).await?;
+        } else if copy.is_some() {
+            declare(target, stream, &consumer.name, consumer.own_config()).await?;
         }
-        if copy.is_none_or(is_held) {
-            if copy.is_none() || !is_restored {
-                match unless(Refusal::NO_CONSUMER, final_position(route, name).await)? {
-                    Some(sequence) => position(route, consumer, sequence).await?,
-                    // Its client has just ended it.
-                    None => return target.delete_consumer(stream, name).await,
-                }
-            }
-            let until = if is_held(consumer) {
-                &Value::Null
-            } else {
-                field(&consumer.config, "pause_until")
-            };
-            pause(target, stream, name, until).await?;
-        }
-        if consumer.is_pull() {
-            // A deletion would end its clients' pulls with an error that they do not recover from.
-            pause(origin, stream, name, &HELD.into()).await
-        } else {
-            // Its heartbeats would go on reaching the clients.
-            origin.delete_consumer(stream, name).await
-        }
+        // A deletion would end its clients' pulls with an error that they do not recover from.
+        pause(origin, stream, &consumer.name, &Hold::handed_over(consumer).until()).await
     })
-    .await
+    .await?;
+    Ok(consumers.len())
 }
 
-/// Deletes the origin's ordered consumers. While they send heartbeats, their clients notice nothing.
-pub(super) async fn end_ordered(route: Route<'_>) -> Result<()> {
+/// Gives the target a consumer's configuration and position, and lets it deliver.
+async fn take_over(
+    route: Route<'_>,
+    consumer: &ConsumerInfo,
+    copy: Option<&ConsumerInfo>,
+) -> Result<()> {
+    let (Route { stream, target, .. }, name) = (route, &consumer.name);
+    let copy = configure(route, consumer, copy).await?;
+    // The move leaves pull consumers on the origin, paused. A client has thus replaced one that runs.
+    let is_recreated = consumer.is_pull() && !consumer.paused;
+    if is_recreated || copy == Some(Hold::Unplaced) {
+        match unless(Refusal::NO_CONSUMER, position::last(route, name).await)? {
+            Some(sequence) => place(route, consumer, sequence).await?,
+            // Its client has just ended it.
+            None => return target.delete_consumer(stream, name).await,
+        }
+    }
+    if is_recreated || copy.is_some() {
+        let own_pause = field(&consumer.config, "pause_until");
+        pause(target, stream, name, if is_held(consumer) { &Value::Null } else { own_pause })
+            .await?;
+    }
+    Ok(())
+}
+
+/// Creates, updates or replaces the target's copy of a consumer, and returns the hold that it then has.
+async fn configure(
+    route: Route<'_>,
+    consumer: &ConsumerInfo,
+    copy: Option<&ConsumerInfo>,
+) -> Result<Option<Hold>> {
+    let (Route { stream, target, .. }, name) = (route, &consumer.name);
+    if let Some(copy) = copy {
+        let updated = match copy.own_config() == consumer.own_config() {
+            true => Ok(()),
+            false => declare(target, stream, name, consumer.own_config()).await,
+        };
+        // A copy that delivers gives way only to a consumer that a client has created since.
+        let may_replace = is_held(copy) || !consumer.paused;
+        match updated {
+            // They differ in an option that no update changes.
+            Err(error) if may_replace && !is_transient(&error) => {
+                target.delete_consumer(stream, name).await?;
+            }
+            updated => return updated.map(|()| Hold::of(copy)),
+        }
+    }
+    declare(target, stream, name, consumer.own_config()).await?;
+    Ok(Some(Hold::Unplaced))
+}
+
+/// Lets the target's consumer start at a sequence. The switch can no longer be given up, so the
+/// consumer gets another deliver policy if the target cannot position it under its own.
+async fn place(route: Route<'_>, consumer: &ConsumerInfo, sequence: u64) -> Result<()> {
+    let (Route { stream, target, .. }, name) = (route, &consumer.name);
+    if position::check(route, consumer).is_ok() {
+        return position::set(route, consumer, sequence).await;
+    }
+    let mut config = consumer.own_config();
+    config.remove("opt_start_time");
+    config.insert("deliver_policy".into(), "by_start_sequence".into());
+    config.insert("opt_start_seq".into(), sequence.into());
+    target.delete_consumer(stream, name).await?;
+    declare(target, stream, name, config).await?;
+    warn(format!(
+        "{stream}: {name} has the deliver policy by_start_sequence on {}, with opt_start_seq \
+         {sequence}: a client that declares it must do the same",
+        target.domain
+    ));
+    Ok(())
+}
+
+/// Deletes the origin's ordered consumers, and the push consumers that the target has taken over.
+/// Their heartbeats would go on reaching the clients.
+pub(super) async fn silence(route: Route<'_>) -> Result<()> {
     let consumers = route.origin.consumers(route.stream).await?;
+    let sends_heartbeats = |consumer: &&ConsumerInfo| {
+        consumer.is_ordered() || !consumer.is_pull() && is_handed_over(consumer)
+    };
     let delete = async |consumer: &ConsumerInfo| {
         route.origin.delete_consumer(route.stream, &consumer.name).await
     };
-    for_each(consumers.iter().filter(|consumer| consumer.is_ordered()), delete).await
+    for_each(consumers.iter().filter(sends_heartbeats), delete).await
+}
+
+/// Lets the consumers that have been handed over refuse new pulls. Returns one at which a pull waits.
+pub(super) async fn close(route: Route<'_>) -> Result<Option<String>> {
+    let Route { stream, origin, .. } = route;
+    let is_open = |consumer: &&ConsumerInfo| {
+        consumer.is_pull() && is_handed_over(consumer) && !is_closed(consumer)
+    };
+    let update = async |consumer: &ConsumerInfo| {
+        let mut config = consumer.own_config();
+        config.insert("max_expires".into(), CLOSED.into());
+        declare(origin, stream, &consumer.name, config).await
+    };
+    for_each(movable(origin, stream).await?.iter().filter(is_open), update).await?;
+    let mut after = movable(origin, stream).await?.into_iter();
+    Ok(after.find(|consumer| consumer.num_waiting > 0).map(|consumer| consumer.name))
 }

@@ -23,6 +23,13 @@ pub(super) fn limit(config: &Config, key: &str) -> Option<u64> {
     field(config, key).as_u64().filter(|limit| *limit > 0)
 }
 
+/// Removes the metadata of the servers and of the move.
+pub(super) fn clean_metadata(config: &mut Config) {
+    if let Some(Value::Object(metadata)) = config.get_mut("metadata") {
+        metadata.retain(|key, _| !key.starts_with("_nats.") && !key.starts_with("jetwake-move."));
+    }
+}
+
 /// A stream's subjects.
 pub(super) fn subjects(config: &Config) -> impl Iterator<Item = &str> {
     field(config, "subjects").as_array().into_iter().flatten().filter_map(Value::as_str)
@@ -78,12 +85,6 @@ impl StreamInfo {
         let current = 1 + followers.filter(|follower| follower.current).count() as u64;
         2 * current > limit(&self.config, "num_replicas").unwrap_or(1)
     }
-
-    /// Whether it mirrors or sources a stream of its own domain.
-    pub(super) fn reads(&self, stream: &str) -> bool {
-        origins(&self.config)
-            .any(|origin| text(origin, "name") == stream && field(origin, "external").is_null())
-    }
 }
 
 #[derive(Deserialize)]
@@ -122,6 +123,14 @@ pub(super) struct ConsumerInfo {
 }
 
 impl ConsumerInfo {
+    /// The configuration that its users have given it, without a pause.
+    pub(super) fn own_config(&self) -> Config {
+        let mut config = self.config.clone();
+        clean_metadata(&mut config);
+        config.remove("pause_until");
+        config
+    }
+
     /// Whether it serves a mirror or source.
     pub(super) fn serves_link(&self) -> bool {
         self.name.starts_with("JS_MIRROR_") || self.name.starts_with("JS_SRC_")
@@ -171,6 +180,7 @@ impl Refusal {
     pub(super) const NOT_DELETED: u32 = 10057;
     pub(super) const NO_STREAM: u32 = 10059;
     pub(super) const WRONG_LAST_SEQUENCE: u32 = 10071;
+    pub(super) const OFFLINE: u32 = 10118;
     pub(super) const TOO_MANY_REQUESTS: u32 = 10167;
     pub(super) const INVALID_RESET: u32 = 10204;
 

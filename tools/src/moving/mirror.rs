@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::config::{self, CREATED};
 use super::info::{StreamInfo, limit, text};
 use super::progress::Progress;
-use super::{Route, reconcile};
+use super::{Route, reconcile, retired};
 
 /// The time without progress after which the mirror is compared with the origin, at first and at most.
 const STALLED: Duration = Duration::from_millis(100);
@@ -22,6 +22,8 @@ const MAX_ROUNDS: usize = 10;
 
 /// Creates the mirror, or gives an existing one the origin's current options.
 pub(super) async fn start(route: Route<'_>, origin: &StreamInfo) -> Result<()> {
+    // The retention decides which kind of consumer the mirror needs.
+    retired::restore_retention(route.origin, route.stream).await?;
     let config = config::mirror(route, origin)?;
     if let Some(copy) = route.target.stream_if_any(route.stream).await? {
         ensure!(copy.metadata(CREATED).is_some(), "{} serves it already", route.target.domain);
@@ -43,9 +45,14 @@ pub(super) async fn start(route: Route<'_>, origin: &StreamInfo) -> Result<()> {
     route.target.update(&config).await
 }
 
-/// Deletes the target's copy, and the consumer for which an interest stream would keep every message.
+/// Deletes the target's copy.
 pub(super) async fn delete(route: Route<'_>) -> Result<()> {
     route.target.delete_stream(route.stream).await?;
+    delete_consumers(route).await
+}
+
+/// Deletes the mirror's consumers, for which an interest stream would keep every message.
+pub(super) async fn delete_consumers(route: Route<'_>) -> Result<()> {
     let origin = route.origin.stream(route.stream).await?;
     if text(&origin.config, "retention") != "interest" {
         return Ok(());

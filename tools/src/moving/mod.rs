@@ -10,13 +10,17 @@ mod bisect;
 mod config;
 mod connection;
 mod consumers;
+mod hold;
 mod holdings;
 mod info;
+mod links;
 mod mappings;
 mod mirror;
 mod obstacles;
 mod pause;
+mod position;
 mod progress;
+mod reclaim;
 mod reconcile;
 mod retired;
 mod side;
@@ -29,7 +33,7 @@ mod switch;
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use async_nats::{Client, Event, ServerError};
 
 use crate::transport::nats::NatsAccess;
@@ -46,6 +50,15 @@ pub(crate) struct SwitchOptions {
     pub(crate) drain: Duration,
     /// Whether to copy the stream in the pause, even if it can be mirrored.
     pub(crate) copy: bool,
+}
+
+/// How a retired copy is deleted.
+#[derive(Clone, Copy)]
+pub(crate) struct FinishOptions {
+    /// Whether the pulls that wait there may get an error.
+    pub(crate) may_end_pulls: bool,
+    /// Whether requests without a domain must reach the stream first.
+    pub(crate) needs_mappings: bool,
 }
 
 /// One stream, and the direction in which it moves.
@@ -101,6 +114,9 @@ impl Move {
             let Some(new) = new.iter().find(|new| new.name() == old.name()) else { continue };
             let swept = match stage::of(self.route(old.name()), Some(&old), Some(new)) {
                 Ok((current, Stage::Switched)) => retired::sweep(current).await,
+                Ok((_, Stage::Paused | Stage::Promoted)) => {
+                    Err(anyhow!("its switch or undo has not ended: run one of them"))
+                }
                 other => other.map(drop),
             };
             if let Err(error) = swept {
@@ -143,8 +159,8 @@ impl Move {
     }
 
     /// Deletes a stream's retired copy, on whichever side it is.
-    pub(crate) async fn finish(&self, stream: &str, may_end_pulls: bool) -> Result<()> {
-        finish_one(self.route(stream), may_end_pulls).await.context(stream.to_owned())
+    pub(crate) async fn finish(&self, stream: &str, options: FinishOptions) -> Result<()> {
+        finish_one(self.route(stream), options).await.context(stream.to_owned())
     }
 }
 
@@ -162,7 +178,7 @@ async fn connect(access: &NatsAccess, from: &str, to: &str) -> Result<Client> {
     Ok(client)
 }
 
-/// Ends a stream's pause while the new side is down, which may or may not have promoted its copy.
+/// Ends a stream's switch or undo while the new side, or its copy there, is down.
 pub(crate) async fn reclaim(
     access: &NatsAccess,
     from: String,
@@ -171,11 +187,9 @@ pub(crate) async fn reclaim(
 ) -> Result<()> {
     let client = connect(access, &from, &to).await?;
     let origin = Side::find(client.clone(), from).await?;
-    let is_down = Side::find(client.clone(), to.clone()).await.is_err();
-    ensure!(is_down, "{to} responds, so run undo");
     let target = Side { client, domain: to, level: 0 };
     let route = Route { stream, origin: &origin, target: &target };
-    switch::reclaim(route).await.context(stream.to_owned())
+    reclaim::run(route).await.context(stream.to_owned())
 }
 
 async fn mirror_one(route: Route<'_>) -> Result<()> {
@@ -205,14 +219,21 @@ async fn mirror_one(route: Route<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn finish_one(route: Route<'_>, may_end_pulls: bool) -> Result<()> {
+async fn finish_one(route: Route<'_>, options: FinishOptions) -> Result<()> {
     let (current, stage) = stage::read(route).await?;
     let is_moved = current.origin.domain == route.target.domain;
     match stage {
-        Stage::Switched => retired::delete(current, may_end_pulls).await,
+        Stage::Switched => {
+            if options.needs_mappings {
+                // Otherwise an application that declares its stream would create a second one.
+                let forwarded = retired::await_mappings(current).await;
+                forwarded.map_err(|error| anyhow!("{error}, or pass --unmapped"))?;
+            }
+            retired::delete(current, options.may_end_pulls).await
+        }
         Stage::Settled if is_moved => {
             say(format!("{}: has no retired copy", route.stream));
-            Ok(())
+            retired::restore_retention(route.target, route.stream).await
         }
         _ => anyhow::bail!("it has no retired copy: switch it first"),
     }

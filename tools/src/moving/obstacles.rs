@@ -3,11 +3,11 @@
 use anyhow::{Result, bail, ensure};
 use jetwake::subject::collide;
 
-use super::config::{PARKED, TO, own};
+use super::config::{PARKED, own};
 use super::info::{Config, StreamInfo, field, origins, subjects, text};
-use super::side::Side;
+use super::links::Links;
 use super::stage::{self, Stage};
-use super::{Route, mappings};
+use super::{Route, consumers, mappings, position};
 
 /// Checks a stream's own options.
 pub(super) fn check_config(config: &Config) -> Result<()> {
@@ -35,10 +35,16 @@ pub(super) fn check_config(config: &Config) -> Result<()> {
     Ok(())
 }
 
+/// Checks that the target can position the consumers of a stream that it mirrors.
+pub(super) async fn check_consumers(route: Route<'_>) -> Result<()> {
+    let consumers = consumers::movable(route.origin, route.stream).await?;
+    consumers.iter().try_for_each(|consumer| position::check(route, consumer))
+}
+
 /// Checks a stream against its neighbours and the target's streams.
 pub(super) async fn check_stream(route: Route<'_>, stream: &StreamInfo) -> Result<()> {
     let config = own(stream)?;
-    check_config(&config)?;
+    Links::read(route.origin).await?.check(route.stream)?;
     for side in [route.origin, route.target] {
         ensure!(
             side.level >= 1,
@@ -55,10 +61,6 @@ pub(super) async fn check_stream(route: Route<'_>, stream: &StreamInfo) -> Resul
         }
     }
     if text(&config, "retention") != "limits" {
-        // What such a stream keeps for its readers and ordered consumers is in consumers that cannot move.
-        if let Some(reader) = readers(route.origin, route.stream).await?.first() {
-            bail!("it is a work queue or interest stream that {reader} copies");
-        }
         let consumers = route.origin.consumers(route.stream).await?;
         if let Some(ordered) = consumers.iter().find(|consumer| consumer.is_ordered()) {
             bail!("it keeps messages for the ordered consumer {}: end that first", ordered.name);
@@ -77,17 +79,4 @@ pub(super) async fn check_origins(route: Route<'_>, config: &Config) -> Result<(
         ensure!(is_ahead, "it copies {name}, so move {name} to {} first", route.target.domain);
     }
     Ok(())
-}
-
-/// The streams of a side that still copy from one of its streams.
-pub(super) async fn readers(side: &Side, stream: &str) -> Result<Vec<String>> {
-    let mut readers = Vec::new();
-    for mut other in side.streams().await? {
-        let has_left = other.metadata(TO).is_some() && other.is_sealed();
-        other.config = own(&other)?;
-        if other.reads(stream) && !has_left {
-            readers.push(other.name().to_owned());
-        }
-    }
-    Ok(readers)
 }

@@ -72,7 +72,7 @@ async fn give_back(route: Route<'_>, own: &Config, error: anyhow::Error) -> anyh
 /// Gives the origin its own configuration again, and resumes its consumers.
 pub(super) async fn restore_origin(route: Route<'_>, own: &Config) -> Result<()> {
     route.origin.update(own).await?;
-    consumers::release(route).await
+    consumers::release(route).await.map(drop)
 }
 
 /// Brings the copy to the end of the retired origin, and returns the last sequence.

@@ -47,6 +47,12 @@ impl Side {
         self.level >= 4
     }
 
+    /// Whether its `CONSUMER.RESET` may have `force`, which only jetwake knows. The command can tell
+    /// that only of its own server, which names the version of Go that has built it.
+    pub(super) fn may_force_reset(&self) -> bool {
+        !self.is_connected() || !self.client.server_info().go.starts_with("go")
+    }
+
     /// The prefix of the API's subjects.
     pub(super) fn prefix(&self) -> String {
         format!("$JS.{}.API", self.domain)

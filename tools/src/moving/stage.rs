@@ -75,7 +75,9 @@ pub(super) fn of<'a>(
         (Role::Serving, Role::Serving) => {
             bail!("both {one} and {other} serve a stream of this name: delete one of them")
         }
-        _ => bail!("only a move's copy of it is left, because the stream itself was deleted"),
+        _ => bail!(
+            "only a move's copy of it is left, because the stream itself was deleted: delete the copy"
+        ),
     }
 }
 

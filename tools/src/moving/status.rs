@@ -5,22 +5,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 
 use super::info::StreamInfo;
+use super::links::Links;
 use super::progress::say;
 use super::side::{List, Side};
 use super::stage::{self, Stage};
-use super::{Route, config, obstacles};
+use super::{Route, config};
 
 pub(super) async fn print(from: &Side, to: &Side) -> Result<()> {
     let (on_from, on_to) = (by_name(from).await?, by_name(to).await?);
     let names: BTreeSet<&String> = on_from.keys().chain(on_to.keys()).collect();
     let width = names.iter().map(|name| name.chars().count()).max().unwrap_or_default();
+    let links = Links::of(on_from.values().flatten())?;
     for name in names {
         let route = Route { stream: name, origin: from, target: to };
         let line = match (on_from.get(name), on_to.get(name)) {
             (Some(None), _) => Ok(silence(from)),
             (_, Some(None)) => Ok(silence(to)),
             (old, new) => {
-                describe(route, old.and_then(Option::as_ref), new.and_then(Option::as_ref)).await
+                describe(route, &links, old.and_then(Option::as_ref), new.and_then(Option::as_ref))
+                    .await
             }
         };
         say(format!("{name:width$}  {}", line.unwrap_or_else(|error| format!("{error:#}"))));
@@ -41,6 +44,7 @@ fn silence(side: &Side) -> String {
 
 async fn describe(
     route: Route<'_>,
+    links: &Links,
     on_from: Option<&StreamInfo>,
     on_to: Option<&StreamInfo>,
 ) -> Result<String> {
@@ -50,8 +54,8 @@ async fn describe(
     let (stream, copy) = if is_forward { (on_from, on_to) } else { (on_to, on_from) };
     Ok(match (stage, stream, copy) {
         (Stage::Settled, Some(stream), _) if is_forward => {
-            match (obstacles::check_config(&stream.config), config::why_not_mirrored(stream)) {
-                (Err(why), _) => format!("on {origin}, cannot be moved: {why}"),
+            match (links.check(route.stream), config::why_not_mirrored(stream)) {
+                (Err(why), _) => format!("on {origin}, cannot be moved: {why:#}"),
                 (Ok(()), Some(why)) => format!("on {origin}, {why} that its switch copies"),
                 (Ok(()), None) => format!("on {origin}"),
             }

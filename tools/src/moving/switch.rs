@@ -1,9 +1,9 @@
 //! Takes a stream from any stage to the side on which it is wanted.
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 
-use super::config::{self, FROM, RESTORED, TO};
-use super::info::text;
+use super::config::{self, FROM, RESTORED};
+use super::links::Links;
 use super::progress::{say, warn};
 use super::signals::Signals;
 use super::stage::{self, Stage};
@@ -38,11 +38,14 @@ async fn depart(route: Route<'_>, mut options: SwitchOptions) -> Result<()> {
     let origin = route.origin.stream(route.stream).await?;
     obstacles::check_stream(route, &origin).await?;
     obstacles::check_origins(route, &origin.config).await?;
+    options.copy |= config::why_not_mirrored(&origin).is_some();
+    if !options.copy {
+        obstacles::check_consumers(route).await?;
+    }
     connection::check_payload(route.target).await?;
     if stage::read(route).await?.1 == Stage::Switched {
         retired::delete(route.reversed(), false).await?;
     }
-    options.copy |= config::why_not_mirrored(&origin).is_some();
     if options.copy {
         delete_copy(route).await?;
     } else {
@@ -105,22 +108,24 @@ async fn complete(route: Route<'_>, options: SwitchOptions) -> Result<()> {
     let retired = origin.stream(stream).await?;
     let is_restored = retired.metadata(RESTORED).is_some();
     consumers::hold(route, if is_restored { Default::default() } else { options.drain }).await?;
-    retired::report_consumers(route, consumers::hand_over(route, is_restored).await?);
-    consumers::end_ordered(route).await?;
-    if text(&retired.config, "retention") == "interest" {
-        let mut config = target.stream(stream).await?.config;
-        config.insert("retention".into(), "interest".into());
-        target.update(&config).await?;
+    retired::hand_over(route).await?;
+    // What is still held was deleted on the origin during the switch.
+    consumers::discard(route).await?;
+    if config::has_size_limit(&config::own(&retired)?) {
+        // Acknowledged messages would displace those that a consumer needs.
+        retired::restore_retention(target, stream).await?;
     }
     origin.update(&config::sealed(&retired)).await
 }
 
-/// Says what is left to the operator.
+/// Silences the sealed origin, and says what is left to the operator.
 async fn conclude(route: Route<'_>) -> Result<()> {
     let Route { stream, origin, target } = route;
-    let readers = obstacles::readers(origin, stream).await?;
+    // Only now, because `reclaim` can still return to an origin that is not sealed.
+    consumers::silence(route).await?;
+    let links = Links::read(origin).await?;
     say(format!("{stream}: is on {}", target.domain));
-    for reader in readers {
+    for reader in links.readers(stream) {
         say(format!("{stream}: {reader} copies nothing new until it is on {} too", target.domain));
     }
     say(format!(
@@ -142,22 +147,6 @@ async fn cancel(route: Route<'_>, stage: Stage) -> Result<()> {
         consumers::release(route).await?;
     }
     say(format!("{}: is on {}, without a copy", route.stream, route.origin.domain));
-    Ok(())
-}
-
-/// Like [`cancel`] in the pause, without the target.
-pub(super) async fn reclaim(route: Route<'_>) -> Result<()> {
-    let Route { stream, origin, target } = route;
-    let retired = origin.stream(stream).await?;
-    let is_in_switch = retired.metadata(TO) == Some(&target.domain) && !retired.is_sealed();
-    ensure!(is_in_switch, "it is not in a switch to {}", target.domain);
-    pause::restore_origin(route, &config::own(&retired)?).await?;
-    say(format!("{stream}: is on {}", origin.domain));
-    warn(format!(
-        "{stream}: {} may have taken its subjects too: start it without the leaf connection, and \
-         delete its copy",
-        target.domain
-    ));
     Ok(())
 }
 

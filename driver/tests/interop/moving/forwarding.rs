@@ -102,7 +102,9 @@ async fn a_sweep_needs_the_mappings_and_clears_the_retired_copy() {
     old.attach("ORDERS", "again", ordered).await;
     old.declare("ORDERS", "late", json!({})).await;
     assert_eq!(consume(&client, "ORDERS", "late", 1).await, [1]);
-    sides.run("sweep").await.fails(1, "ORDERS: requests still reach its retired copy");
+    for step in ["sweep", "finish ORDERS"] {
+        sides.run(step).await.fails(1, "requests still reach its retired copy");
+    }
     sides.forward().await;
     sides.run("sweep").await.succeeds();
     assert_eq!(old.consumer_names("ORDERS").await, json!(["dropped", "late"]));
@@ -126,7 +128,7 @@ async fn a_sweep_sends_the_waiting_pulls_of_a_replicated_consumer_away() {
     assert_eq!(end_of(&mut pull).await, "Leadership Change");
 }
 
-async fn a_waiting_pull_expires_before_its_consumer_is_deleted_by(verb: &str) {
+async fn a_waiting_pull_expires_before_its_consumer_is_deleted_by(words: &str) {
     let Some(sides) = Sides::start(1).await else { return };
     let client = sides.old_client().await;
     sides.old.create(orders(1)).await;
@@ -147,13 +149,12 @@ async fn a_waiting_pull_expires_before_its_consumer_is_deleted_by(verb: &str) {
             sent.await.expect("a pull");
         }
     };
-    let words = format!("{verb} ORDERS");
-    let (ended, end) = tokio::join!(sides.run(&words), puller);
+    let (ended, end) = tokio::join!(sides.run(words), puller);
     ended.succeeds();
     assert_ne!(end, "Consumer Deleted");
 }
 
-test_cases!(a_waiting_pull_expires_before_its_consumer_is_deleted_by: undo = "undo", finish = "finish");
+test_cases!(a_waiting_pull_expires_before_its_consumer_is_deleted_by: undo = "undo ORDERS", finish = "finish ORDERS --unmapped");
 
 #[tokio::test]
 async fn a_pull_that_never_expires_is_ended_only_on_request() {
@@ -164,6 +165,6 @@ async fn a_pull_that_never_expires_is_ended_only_on_request() {
     let mut pull = waiting_pull(&sides, &client, json!({ "batch": 1 })).await;
     sides.run("switch ORDERS").await.succeeds();
     sides.run("undo ORDERS").await.fails(1, "run finish with --end-pulls");
-    sides.run("finish ORDERS --end-pulls").await.succeeds();
+    sides.run("finish ORDERS --unmapped --end-pulls").await.succeeds();
     assert_eq!(end_of(&mut pull).await, "Consumer Deleted");
 }
