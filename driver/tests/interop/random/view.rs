@@ -174,15 +174,20 @@ impl View {
             // When nats-server moves a position over other sequences depends on its timers.
             let [undelivered, above_floor] =
                 ["delivered", "ack_floor"].map(|at| self.after(info, at));
-            // nats-server can go on counting messages that a purge or a rollup has removed.
-            let most = if is_real { undelivered.len() as u64 } else { u64::MAX };
+            // nats-server can go on counting messages that a purge or a rollup has removed. It
+            // subtracts an expired one twice if an info request races with the removal. jetwake's
+            // count must therefore match nats-server's messages, unless the consumer skips some.
+            let num_pending = match info["config"]["deliver_policy"] == "last_per_subject" {
+                false if is_real => undelivered.len() as u64,
+                _ => number(&info["num_pending"]),
+            };
             // In nats-server, a purge also moves the ack floor over the dead letters that it leaves.
             let is_live = |at: &&u64| dead_letters.get(name).is_none_or(|dead| !dead.contains(at));
             let compared = json!({ "config": info["config"],
                 "deliveries": info["delivered"]["consumer_seq"],
                 "after_delivered": undelivered.first(),
                 "after_ack_floor": above_floor.iter().find(is_live),
-                "num_pending": number(&info["num_pending"]).min(most),
+                "num_pending": num_pending,
                 "num_ack_pending": info["num_ack_pending"],
                 "num_redelivered": info["num_redelivered"],
             });
