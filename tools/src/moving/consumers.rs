@@ -1,4 +1,4 @@
-//! Moves a stream's consumers, with their configurations and positions.
+//! A stream's consumers before and after `handover.rs` moves them.
 //!
 //! A consumer on the target stays [held](Hold) until it has its position, and one on the origin from
 //! then on. So they never deliver at once, and a consumer on the target that is not held is complete.
@@ -11,9 +11,8 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::hold::Hold;
-use super::info::{Config, ConsumerInfo, Refusal, field, limit};
-use super::progress::warn;
-use super::side::{Side, is_transient, unless};
+use super::info::{Config, ConsumerInfo, Refusal, limit};
+use super::side::{Side, unless};
 use super::{Route, position};
 
 /// The number of consumers that are handled at a time.
@@ -21,7 +20,7 @@ const WINDOW: usize = 32;
 /// The shortest `max_expires`, in nanoseconds. With it, a consumer lets no new pull wait.
 const CLOSED: u64 = 1_000_000;
 
-fn is_held(consumer: &ConsumerInfo) -> bool {
+pub(super) fn is_held(consumer: &ConsumerInfo) -> bool {
     Hold::of(consumer).is_some()
 }
 
@@ -30,7 +29,7 @@ fn is_closed(consumer: &ConsumerInfo) -> bool {
 }
 
 /// Whether the target has taken a consumer over, and no client has changed it on the origin since.
-fn is_handed_over(consumer: &ConsumerInfo) -> bool {
+pub(super) fn is_handed_over(consumer: &ConsumerInfo) -> bool {
     match Hold::of(consumer) {
         Some(hold @ Hold::HandedOver(_)) => {
             hold == Hold::handed_over(consumer) || is_closed(consumer)
@@ -60,16 +59,27 @@ pub(super) async fn for_each<'a>(
 }
 
 /// Pauses a consumer until a time, or resumes it for `null`.
-async fn pause(side: &Side, stream: &str, name: &str, until: &Value) -> Result<()> {
+pub(super) async fn pause(side: &Side, stream: &str, name: &str, until: &Value) -> Result<()> {
     let request = if until.is_null() { json!({}) } else { json!({ "pause_until": until }) };
     let paused = side.order(&format!("CONSUMER.PAUSE.{stream}.{name}"), &request).await;
     unless(Refusal::NO_CONSUMER, paused).map(drop)
 }
 
-/// Creates a consumer as [`Hold::Unplaced`], or updates one, which keeps its own pause.
-async fn declare(side: &Side, stream: &str, name: &str, mut config: Config) -> Result<()> {
+/// Creates a consumer as [`Hold::Unplaced`].
+pub(super) async fn create(
+    side: &Side,
+    stream: &str,
+    name: &str,
+    mut config: Config,
+) -> Result<()> {
     config.insert("pause_until".into(), Hold::Unplaced.until());
     let request = json!({ "stream_name": stream, "config": config });
+    side.order(&format!("CONSUMER.CREATE.{stream}.{name}"), &request).await
+}
+
+/// Updates a consumer, which keeps its pause. It does not create one that is gone.
+pub(super) async fn update(side: &Side, stream: &str, name: &str, config: Config) -> Result<()> {
+    let request = json!({ "stream_name": stream, "config": config, "action": "update" });
     side.order(&format!("CONSUMER.CREATE.{stream}.{name}"), &request).await
 }
 
@@ -86,7 +96,7 @@ pub(super) async fn prepare(route: Route<'_>) -> Result<()> {
     discard(route).await?;
     for_each(&consumers, async |consumer| {
         position::check(route, consumer)?;
-        declare(target, stream, &consumer.name, consumer.own_config()).await?;
+        create(target, stream, &consumer.name, consumer.own_config()).await?;
         position::set(route, consumer, position::known(consumer).unwrap_or(1)).await
     })
     .await
@@ -127,102 +137,6 @@ pub(super) async fn release(route: Route<'_>) -> Result<usize> {
     Ok(consumers.len())
 }
 
-/// Lets the target take over the origin's consumers, and returns their number. Repeated later, it
-/// passes on those that clients have created or updated on the origin since.
-pub(super) async fn hand_over(route: Route<'_>) -> Result<usize> {
-    let Route { stream, origin, target } = route;
-    let mut consumers = movable(origin, stream).await?;
-    consumers.retain(|consumer| !is_handed_over(consumer));
-    if consumers.is_empty() {
-        return Ok(0);
-    }
-    let copies = movable(target, stream).await?;
-    for_each(&consumers, async |consumer| {
-        let copy = copies.iter().find(|copy| copy.name == consumer.name);
-        if !matches!(Hold::of(consumer), Some(Hold::HandedOver(_))) {
-            take_over(route, consumer, copy).await?;
-        } else if copy.is_some() {
-            declare(target, stream, &consumer.name, consumer.own_config()).await?;
-        }
-        // A deletion would end its clients' pulls with an error that they do not recover from.
-        pause(origin, stream, &consumer.name, &Hold::handed_over(consumer).until()).await
-    })
-    .await?;
-    Ok(consumers.len())
-}
-
-/// Gives the target a consumer's configuration and position, and lets it deliver.
-async fn take_over(
-    route: Route<'_>,
-    consumer: &ConsumerInfo,
-    copy: Option<&ConsumerInfo>,
-) -> Result<()> {
-    let (Route { stream, target, .. }, name) = (route, &consumer.name);
-    let copy = configure(route, consumer, copy).await?;
-    // The move leaves pull consumers on the origin, paused. A client has thus replaced one that runs.
-    let is_recreated = consumer.is_pull() && !consumer.paused;
-    if is_recreated || copy == Some(Hold::Unplaced) {
-        match unless(Refusal::NO_CONSUMER, position::last(route, name).await)? {
-            Some(sequence) => place(route, consumer, sequence).await?,
-            // Its client has just ended it.
-            None => return target.delete_consumer(stream, name).await,
-        }
-    }
-    if is_recreated || copy.is_some() {
-        let own_pause = field(&consumer.config, "pause_until");
-        pause(target, stream, name, if is_held(consumer) { &Value::Null } else { own_pause })
-            .await?;
-    }
-    Ok(())
-}
-
-/// Creates, updates or replaces the target's copy of a consumer, and returns the hold that it then has.
-async fn configure(
-    route: Route<'_>,
-    consumer: &ConsumerInfo,
-    copy: Option<&ConsumerInfo>,
-) -> Result<Option<Hold>> {
-    let (Route { stream, target, .. }, name) = (route, &consumer.name);
-    if let Some(copy) = copy {
-        let updated = match copy.own_config() == consumer.own_config() {
-            true => Ok(()),
-            false => declare(target, stream, name, consumer.own_config()).await,
-        };
-        // A copy that delivers gives way only to a consumer that a client has created since.
-        let may_replace = is_held(copy) || !consumer.paused;
-        match updated {
-            // They differ in an option that no update changes.
-            Err(error) if may_replace && !is_transient(&error) => {
-                target.delete_consumer(stream, name).await?;
-            }
-            updated => return updated.map(|()| Hold::of(copy)),
-        }
-    }
-    declare(target, stream, name, consumer.own_config()).await?;
-    Ok(Some(Hold::Unplaced))
-}
-
-/// Lets the target's consumer start at a sequence. The switch can no longer be given up, so the
-/// consumer gets another deliver policy if the target cannot position it under its own.
-async fn place(route: Route<'_>, consumer: &ConsumerInfo, sequence: u64) -> Result<()> {
-    let (Route { stream, target, .. }, name) = (route, &consumer.name);
-    if position::check(route, consumer).is_ok() {
-        return position::set(route, consumer, sequence).await;
-    }
-    let mut config = consumer.own_config();
-    config.remove("opt_start_time");
-    config.insert("deliver_policy".into(), "by_start_sequence".into());
-    config.insert("opt_start_seq".into(), sequence.into());
-    target.delete_consumer(stream, name).await?;
-    declare(target, stream, name, config).await?;
-    warn(format!(
-        "{stream}: {name} has the deliver policy by_start_sequence on {}, with opt_start_seq \
-         {sequence}: a client that declares it must do the same",
-        target.domain
-    ));
-    Ok(())
-}
-
 /// Deletes the origin's ordered consumers, and the push consumers that the target has taken over.
 /// Their heartbeats would go on reaching the clients.
 pub(super) async fn silence(route: Route<'_>) -> Result<()> {
@@ -242,12 +156,13 @@ pub(super) async fn close(route: Route<'_>) -> Result<Option<String>> {
     let is_open = |consumer: &&ConsumerInfo| {
         consumer.is_pull() && is_handed_over(consumer) && !is_closed(consumer)
     };
-    let update = async |consumer: &ConsumerInfo| {
+    let close = async |consumer: &ConsumerInfo| {
         let mut config = consumer.own_config();
         config.insert("max_expires".into(), CLOSED.into());
-        declare(origin, stream, &consumer.name, config).await
+        let updated = update(origin, stream, &consumer.name, config).await;
+        unless(Refusal::NOTHING_TO_UPDATE, updated).map(drop)
     };
-    for_each(movable(origin, stream).await?.iter().filter(is_open), update).await?;
+    for_each(movable(origin, stream).await?.iter().filter(is_open), close).await?;
     let mut after = movable(origin, stream).await?.into_iter();
     Ok(after.find(|consumer| consumer.num_waiting > 0).map(|consumer| consumer.name))
 }

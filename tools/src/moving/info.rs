@@ -113,6 +113,7 @@ pub(super) struct LinkInfo {
 pub(super) struct ConsumerInfo {
     pub(super) name: String,
     pub(super) config: Config,
+    created: String,
     pub(super) delivered: Position,
     pub(super) ack_floor: Position,
     pub(super) num_ack_pending: u64,
@@ -129,6 +130,12 @@ impl ConsumerInfo {
         clean_metadata(&mut config);
         config.remove("pause_until");
         config
+    }
+
+    /// Whether it was created later, by the clocks of their servers.
+    pub(super) fn is_newer_than(&self, other: &Self) -> bool {
+        let [own, others] = [self, other].map(|info| humantime::parse_rfc3339(&info.created).ok());
+        own.zip(others).is_some_and(|(own, others)| own > others)
     }
 
     /// Whether it serves a mirror or source.
@@ -181,6 +188,7 @@ impl Refusal {
     pub(super) const NO_STREAM: u32 = 10059;
     pub(super) const WRONG_LAST_SEQUENCE: u32 = 10071;
     pub(super) const OFFLINE: u32 = 10118;
+    pub(super) const NOTHING_TO_UPDATE: u32 = 10149;
     pub(super) const TOO_MANY_REQUESTS: u32 = 10167;
     pub(super) const INVALID_RESET: u32 = 10204;
 

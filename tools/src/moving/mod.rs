@@ -1,7 +1,7 @@
 //! `jetwake move`: moves running streams between two JetStream domains that a leaf connection joins.
 //!
 //! `mirror.rs` keeps a copy of a stream up to date, `pause.rs` hands the subjects over to it,
-//! `consumers.rs` lets the consumers follow, and `switch.rs` orders these steps. `snapshot.rs` copies
+//! `handover.rs` lets the consumers follow, and `switch.rs` orders these steps. `snapshot.rs` copies
 //! what cannot be mirrored, and `retired.rs` clears what is left. The only state is in the streams:
 //! `stage.rs` reads it, so every command can be killed and repeated. The way back is the same move
 //! with the sides exchanged.
@@ -10,6 +10,7 @@ mod bisect;
 mod config;
 mod connection;
 mod consumers;
+mod handover;
 mod hold;
 mod holdings;
 mod info;

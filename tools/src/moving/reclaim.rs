@@ -88,11 +88,22 @@ async fn complete_undo(route: Route<'_>, found: &StreamInfo) -> Result<()> {
             old.domain
         );
     }
-    let is_waiting = consumers::release(route).await? > 0;
+    let (released, retention) =
+        (consumers::release(route).await?, found.metadata(config::RETENTION));
     ensure!(
-        is_waiting || found.metadata(config::RETENTION).is_some(),
+        released > 0 || retention.is_some(),
         "it is not in a switch to {}, or an undo",
         new.domain
     );
-    retired::restore_retention(old, stream).await
+    if config::has_size_limit(&found.config) {
+        return retired::restore_retention(old, stream).await;
+    }
+    if let Some(retention) = retention {
+        warn(format!(
+            "{stream}: keeps all messages for the consumers that only {0} has: run undo and sweep \
+             when {0} is back, or else give it the retention {retention} yourself",
+            new.domain
+        ));
+    }
+    Ok(())
 }

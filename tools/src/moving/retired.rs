@@ -10,7 +10,7 @@ use super::info::{ConsumerInfo, StreamInfo};
 use super::links::Links;
 use super::progress::{Progress, say};
 use super::side::Side;
-use super::{Route, config, consumers};
+use super::{Route, config, consumers, handover};
 
 /// The time that a server gets to load its mappings.
 const RELOAD: Duration = Duration::from_secs(5);
@@ -72,7 +72,7 @@ pub(super) async fn restore_retention(side: &Side, stream: &str) -> Result<()> {
 /// Hands over the consumers that are new or have changed, and says how many.
 pub(super) async fn hand_over(route: Route<'_>) -> Result<()> {
     let (stream, domain) = (route.stream, &route.target.domain);
-    match consumers::hand_over(route).await? {
+    match handover::run(route).await? {
         0 => {}
         1 => say(format!("{stream}: 1 consumer goes on at {domain}")),
         count => say(format!("{stream}: {count} consumers go on at {domain}")),

@@ -7,7 +7,9 @@ use super::links::Links;
 use super::progress::{say, warn};
 use super::signals::Signals;
 use super::stage::{self, Stage};
-use super::{Route, SwitchOptions, connection, consumers, mirror, obstacles, pause, retired};
+use super::{
+    Route, SwitchOptions, connection, consumers, handover, mirror, obstacles, pause, retired,
+};
 
 /// Lets the route's target serve the stream.
 pub(super) async fn bring(route: Route<'_>, options: SwitchOptions) -> Result<()> {
@@ -109,8 +111,6 @@ async fn complete(route: Route<'_>, options: SwitchOptions) -> Result<()> {
     let is_restored = retired.metadata(RESTORED).is_some();
     consumers::hold(route, if is_restored { Default::default() } else { options.drain }).await?;
     retired::hand_over(route).await?;
-    // What is still held was deleted on the origin during the switch.
-    consumers::discard(route).await?;
     if config::has_size_limit(&config::own(&retired)?) {
         // Acknowledged messages would displace those that a consumer needs.
         retired::restore_retention(target, stream).await?;
@@ -122,6 +122,7 @@ async fn complete(route: Route<'_>, options: SwitchOptions) -> Result<()> {
 async fn conclude(route: Route<'_>) -> Result<()> {
     let Route { stream, origin, target } = route;
     // Only now, because `reclaim` can still return to an origin that is not sealed.
+    handover::run(route).await?;
     consumers::silence(route).await?;
     let links = Links::read(origin).await?;
     say(format!("{stream}: is on {}", target.domain));

@@ -58,6 +58,71 @@ async fn changes_on_the_retired_copy_reach_the_new_side_once() {
 }
 
 #[tokio::test]
+async fn what_has_happened_on_the_new_side_outlasts_the_sweep() {
+    let Some(sides) = Sides::start(1).await else { return };
+    let (old, new, client) = (&sides.old, &sides.new, sides.old_client().await);
+    let push = |subject: &str| json!({ "deliver_subject": subject, "deliver_policy": "new" });
+    let _subscriber = client.subscribe("first").await.expect("a subscription");
+    old.create(orders(1)).await;
+    old.declare("ORDERS", "pushed", push("first")).await;
+    for name in ["updated", "resumed", "paused"] {
+        old.declare("ORDERS", name, json!({})).await;
+    }
+    fill(&client, "orders.a", 2).await;
+    sides.run("switch ORDERS --drain 50ms").await.succeeds();
+    old.declare("ORDERS", "pushed", push("second")).await;
+    old.declare("ORDERS", "updated", filter("orders.b")).await;
+    old.declare("ORDERS", "late", json!({})).await;
+    old.call("CONSUMER.PAUSE.ORDERS.resumed", json!({})).await;
+    old.call("CONSUMER.PAUSE.ORDERS.paused", json!({ "pause_until": "2150-01-01T00:00:00Z" }))
+        .await;
+    sides.forward().await;
+    new.declare("ORDERS", "updated", filter("orders.*")).await;
+    new.declare("ORDERS", "late", json!({})).await;
+    for name in ["updated", "resumed", "late"] {
+        assert_eq!(consume(&client, "ORDERS", name, 1).await, [1], "{name}");
+    }
+
+    let swept = sides.run("sweep").await;
+    swept.succeeds();
+    for name in ["updated", "pushed"] {
+        assert_contains(&swept.stderr, &format!("{name} keeps its configuration on new"));
+    }
+    for name in ["updated", "resumed", "late"] {
+        assert_eq!(consume(&client, "ORDERS", name, 1).await, [2], "{name}");
+    }
+    assert_eq!(new.call("CONSUMER.INFO.ORDERS.pushed", Value::Null).await["num_ack_pending"], 2);
+    assert_eq!(new.call("CONSUMER.INFO.ORDERS.paused", Value::Null).await["paused"], true);
+}
+
+#[tokio::test]
+async fn a_repeated_switch_follows_consumers_that_were_replaced_since() {
+    let Some(sides) = Sides::start(1).await else { return };
+    let (old, client, moved) = (&sides.old, sides.old_client().await, sides.new_client().await);
+    old.create(orders(1)).await;
+    fill(&client, "orders.b", 1).await;
+    fill(&client, "orders.a", 1).await;
+    old.declare("ORDERS", "C", filter("orders.a")).await;
+    consume(&client, "ORDERS", "C", 1).await;
+    Stopped::at(&sides, "switch ORDERS", r#""sealed":true"#).await.kill().await;
+    old.call("CONSUMER.DELETE.ORDERS.C", Value::Null).await;
+    old.declare("ORDERS", "C", filter("orders.b")).await;
+    sides.run("switch ORDERS").await.succeeds();
+    fill(&client, "orders.b", 1).await;
+    assert_eq!(consume(&moved, "ORDERS", "C", 1).await, [1]);
+
+    // A work queue has room for only one of the two.
+    old.create(json!({ "name": "Q", "retention": "workqueue" })).await;
+    old.declare("Q", "first", json!({})).await;
+    fill(&client, "Q", 1).await;
+    Stopped::at(&sides, "switch Q", "new.API.CONSUMER.PAUSE").await.kill().await;
+    old.call("CONSUMER.DELETE.Q.first", Value::Null).await;
+    old.declare("Q", "second", json!({})).await;
+    sides.run("switch Q").await.succeeds();
+    assert_eq!(consume(&moved, "Q", "second", 1).await, [1]);
+}
+
+#[tokio::test]
 async fn an_interest_stream_keeps_its_messages_for_a_consumer_on_the_retired_copy() {
     let Some(sides) = Sides::start(1).await else { return };
     let client = sides.old_client().await;

@@ -52,6 +52,8 @@ async fn the_old_side_keeps_its_push_consumers_and_loses_the_mirrors() {
     let mut pushed = client.subscribe("pushed").await.expect("a subscription");
     old.create(json!({ "name": "S", "retention": "interest" })).await;
     old.declare("S", "C", json!({ "deliver_subject": "pushed" })).await;
+    let until = json!({ "pause_until": "2150-01-01T00:00:00Z" });
+    old.declare("S", "paused", until.clone()).await;
     old.create(json!({ "name": "T", "retention": "interest" })).await;
     old.declare("T", "C", json!({})).await;
     Stopped::at(&sides, "switch S", BEFORE_SEAL).await.kill().await;
@@ -62,10 +64,12 @@ async fn the_old_side_keeps_its_push_consumers_and_loses_the_mirrors() {
     let (mapped, unmapped) = (sides.run("reclaim S").await, sides.run("reclaim T").await);
     assert_contains(&mapped.stderr, "S: requests do not reach it: remove its mappings");
     assert!(!unmapped.printed().contains("mappings"), "{unmapped:?}");
-    for (stream, ended) in [("S", mapped), ("T", unmapped)] {
-        ended.succeeds();
-        assert_eq!(old.consumer_names(stream).await, json!(["C"]));
-    }
+    mapped.succeeds();
+    unmapped.succeeds();
+    assert_eq!(old.consumer_names("S").await, json!(["C", "paused"]));
+    assert_eq!(old.consumer_names("T").await, json!(["C"]));
+    let paused = old.call("CONSUMER.INFO.S.paused", Value::Null).await;
+    assert_eq!(paused["config"]["pause_until"], until["pause_until"]);
     fill(&client, "S", 1).await;
     let delivery = timeout(PATIENCE, pushed.next()).await.ok().flatten().expect("a delivery");
     assert_eq!(sequence(&delivery), 1);
@@ -83,11 +87,18 @@ async fn an_undo_is_completed_only_after_its_promotion() {
         sides.run(&format!("switch {stream}")).await.succeeds();
         Stopped::at(&sides, &format!("undo {stream}"), request).await.kill().await;
     }
+    sides.new.declare("PROMOTED", "late", json!({})).await;
     sides.kill(1);
     sides.run("reclaim PAUSED").await.fails(1, "may lack acknowledged messages");
     sides.run("reclaim PROMOTED").await.succeeds();
-    assert_eq!(sides.old.config("PROMOTED").await["retention"], "interest");
     assert_eq!(consume(&client, "PROMOTED", "C", 1).await, [2]);
+
+    sides.start_new().await;
+    sides.run("undo PROMOTED").await.succeeds();
+    sides.run("finish PROMOTED").await.succeeds();
+    assert_eq!(sides.old.config("PROMOTED").await["retention"], "interest");
+    fill(&client, "PROMOTED", 1).await;
+    assert_eq!(consume(&client, "PROMOTED", "late", 1).await, [2]);
 }
 
 #[tokio::test]

@@ -189,6 +189,11 @@ impl Sides {
     /// Kills the first new server, and starts it again.
     pub(super) async fn restart_new(&mut self) {
         self.processes.kill(self.size);
+        self.start_new().await;
+    }
+
+    /// Starts the first new server, which was killed.
+    pub(super) async fn start_new(&mut self) {
         launch(&mut self.processes, self.size, self.size);
         eventually("the new side", async || self.new.ask("STREAM.NAMES", Value::Null).await).await;
     }
