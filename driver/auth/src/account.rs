@@ -155,9 +155,9 @@ impl Account {
         self.validity.includes(now)
     }
 
-    /// Whether it has an export, an import or a mapping.
+    /// Whether it has an export, an import, a mapping or the subjects of a callout.
     pub const fn has_subjects(&self) -> bool {
-        self.subjects.is_some()
+        self.subjects.is_some() || self.callout.is_some()
     }
 
     /// Maximum clients in the whole cluster, if there is a limit.

@@ -211,8 +211,10 @@ impl Pass {
         let (key, is_delegated) = (account.key.to_string(), self.proof == Proof::Callout);
         let permissions = self.permissions.as_deref().or(account.default_permissions.as_deref());
         let mut permissions = permissions.cloned().unwrap_or_default();
+        let mut is_auth_user = false;
         if let Some(callout) = account.callout() {
             callout.confine((!is_delegated).then_some(&self.subject), &key, &mut permissions);
+            is_auth_user = !is_delegated && callout.is_served_by(&self.subject, &key);
         }
         let mut labels = Labels::default();
         labels.name = self.name.to_string();
@@ -229,6 +231,7 @@ impl Pass {
             max_payload: self.max_payload.min(account.limits.payload),
             lifetime: self.ends.map(|ends| ends.since(now)),
             labels: Some(Box::new(labels)),
+            is_auth_user,
         })
     }
 }

@@ -129,7 +129,9 @@ impl Registry {
                 .subjects
                 .as_ref()
                 .map(|subjects| subjects.resolve(now, &name, find, &mut faults));
-            (name, subjects.unwrap_or_default())
+            let mut subjects = subjects.unwrap_or_default();
+            subjects.has_callout = account.callout().is_some();
+            (name, subjects)
         };
         (self.accounts().filter(|account| account.is_valid(now)).map(resolve).collect(), faults)
     }

@@ -58,6 +58,11 @@ impl CalloutSettings {
         !user.is_empty() && self.auth_users.iter().any(|name| name == user)
     }
 
+    /// Whether a user of an account may get the requests. The server itself must have checked its credentials.
+    pub fn is_served_by(&self, user: &str, account: &str) -> bool {
+        account == self.account && self.is_auth_user(user)
+    }
+
     /// Keeps a user away from the requests, which carry passwords, and from their responses. `login` is
     /// the name of the configured user whose credentials the server itself has checked, if any.
     pub fn confine(&self, login: Option<&str>, account: &str, permissions: &mut Permissions) {

@@ -34,6 +34,8 @@ pub struct Grant {
     pub lifetime: Option<Duration>,
     /// The description of a user in operator mode.
     pub labels: Option<Box<Labels>>,
+    /// Whether the user may serve the callout of its account.
+    pub is_auth_user: bool,
 }
 
 /// A limit in claims, in which only -1 is none.
@@ -166,6 +168,7 @@ impl UserClaims {
             max_subscriptions: terms.limit("subs")?,
             max_payload: terms.limit("payload")?,
             labels: None,
+            is_auth_user: false,
         })
     }
 }

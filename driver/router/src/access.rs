@@ -27,6 +27,8 @@ pub struct User {
     /// Whether it is the server itself. Its clients count for no limit, cause no event, and appear on no
     /// page. Their publishes keep their subjects despite the account's mappings.
     pub is_internal: bool,
+    /// Whether it is among the `auth_users` of its account's [callout](crate::AccountSubjects::has_callout).
+    pub is_auth_user: bool,
 }
 
 /// The texts by which monitoring describes a user that has a JWT.

@@ -163,6 +163,9 @@ pub struct AccountSubjects {
     pub imports: Vec<Import>,
     /// Its mappings. The first that matches applies.
     pub mappings: Vec<Mapping>,
+    /// Whether the service of an auth callout listens in it. Only the server itself and the
+    /// [auth users](crate::User::is_auth_user) can then use the subjects of that callout.
+    pub has_callout: bool,
 }
 
 /// An export, import or mapping that cannot be used.

@@ -170,6 +170,7 @@ fn user_of(shared: &Shared, grant: Grant) -> Arc<User> {
     user.max_subscriptions = limit(grant.max_subscriptions);
     user.expires = grant.lifetime.map(|lifetime| shared.now() + lifetime);
     user.labels = grant.labels;
+    user.is_auth_user = grant.is_auth_user;
     Arc::new(user)
 }
 

@@ -52,6 +52,9 @@ impl Config {
         {
             accounts.entry(name.into()).or_default();
         }
+        if let Some(callout) = &self.auth_callout {
+            accounts.entry(callout.account.clone()).or_default().has_callout = true;
+        }
         let is_servers = |import: &Import| {
             import.kind == SharingKind::Service
                 && import.account == system
