@@ -14,6 +14,7 @@
 mod account;
 mod applicant;
 mod callout;
+mod delete_request;
 mod json;
 mod key;
 mod networks;

@@ -1,9 +1,9 @@
-//! An operator's JWT, and its request to delete accounts. Upstream: `operator_claims.go`, and `jwt.go`.
+//! An operator's JWT. Upstream: `operator_claims.go`, and `jwt.go`.
 
 use jetwake_router::NATS_VERSION;
 
 use crate::key::{KeyKind, PublicKey};
-use crate::refusal::{Refusal, require};
+use crate::refusal::Refusal;
 use crate::token::Token;
 
 /// The party whose keys sign accounts. A server trusts it because its configuration names it.
@@ -77,27 +77,5 @@ fn check_version(asserted: &str) -> Result<(), Refusal> {
             let cause = format!("assert_server_version: expected at most {NATS_VERSION}, found");
             Err(Refusal::quoting(&cause, asserted))
         }
-    }
-}
-
-/// A request to delete accounts, with a valid signature. Whether its issuer is trusted is yet to be checked.
-#[derive(Debug)]
-pub(crate) struct DeleteRequest {
-    pub(crate) issuer: PublicKey,
-    pub(crate) issued_at: i64,
-    pub(crate) accounts: Vec<PublicKey>,
-}
-
-impl DeleteRequest {
-    pub(crate) fn decode(jwt: &str) -> Result<Self, Refusal> {
-        let token = Token::decode(jwt.as_bytes(), "", KeyKind::Operator)?;
-        let (claims, nats) = (token.claims(), token.claims().object("nats")?);
-        require(claims.text("sub")? == token.issuer.to_string(), "not self signed")?;
-        require(nats.has("accounts"), "malformed request: expected accounts")?;
-        let account =
-            |text| PublicKey::of_field("malformed request: accounts", KeyKind::Account, text);
-        let accounts =
-            nats.texts("accounts")?.into_iter().map(account).collect::<Result<_, _>>()?;
-        Ok(Self { issuer: token.issuer, issued_at: token.issued_at, accounts })
     }
 }

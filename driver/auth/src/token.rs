@@ -52,8 +52,16 @@ pub(crate) struct Validity {
 impl Validity {
     /// The rule for accounts and activations, which end at the start of their last second.
     pub(crate) fn includes(self, now: Time) -> bool {
-        let now = unix_seconds(now);
-        self.not_before <= now && (self.expires == 0 || now < self.expires)
+        self.has_begun(now) && (self.expires == 0 || unix_seconds(now) < self.expires)
+    }
+
+    pub(crate) fn has_begun(self, now: Time) -> bool {
+        self.not_before <= unix_seconds(now)
+    }
+
+    /// In the claims of an operator and in its requests, a negative `exp` is no limit.
+    pub(crate) fn without_negative_expiry(self) -> Self {
+        Self { expires: self.expires.max(0), ..self }
     }
 
     /// The next time at which [`includes`](Self::includes) may change.
@@ -107,6 +115,12 @@ impl Token {
             Ok(type_and_version(document.fields())?.0 == expected)
         };
         read().unwrap_or(false)
+    }
+
+    /// The `iat` that a JWT states. Nothing else is checked, not even its signature.
+    pub(crate) fn stated_issue(token: &str) -> Result<i64, Refusal> {
+        let payload = token.split('.').nth(1).unwrap_or_default();
+        Document::parse(&decode_part(payload.as_bytes())?)?.fields().integer("iat")
     }
 
     /// Like [`decode`](Self::decode), for the claims that have a version.

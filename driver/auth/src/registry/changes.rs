@@ -5,7 +5,7 @@
 //!
 //! * Of two JWTs, the one that was issued later counts, and within one second the one with the later stamp.
 //! * A deletion ends the account, unless it has a changed JWT with a later stamp, which was not issued before
-//!   the request.
+//!   the request. It never ends a JWT that was issued after the request.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,8 +17,8 @@ use jetwake_router::{AccountSubjects, Sharing};
 
 use super::{Entry, Registry};
 use crate::account::{Account, digest_of};
+use crate::delete_request::DeleteRequest;
 use crate::key::PublicKey;
-use crate::operator::DeleteRequest;
 use crate::refusal::{Refusal, require};
 use crate::token::unix_seconds;
 
@@ -61,10 +61,13 @@ struct Rank {
 
 impl Rank {
     fn of(account: &Account, stamp: Time) -> Self {
-        let is_credible = account.issued_at <= unix_seconds(stamp + MAX_SKEW);
-        let issued_at = if is_credible { account.issued_at } else { unix_seconds(stamp) };
-        Self { issued_at, stamp, digest: account.digest }
+        Self { issued_at: credible(account.issued_at, stamp), stamp, digest: account.digest }
     }
+}
+
+/// The time of issue with which a JWT or a request with this stamp counts.
+fn credible(issued_at: i64, stamp: Time) -> i64 {
+    if issued_at <= unix_seconds(stamp + MAX_SKEW) { issued_at } else { unix_seconds(stamp) }
 }
 
 impl Entry {
@@ -77,6 +80,8 @@ impl Entry {
 /// Of two records, the greater counts.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Deletion {
+    /// The time of issue of the request. It is first, so that a repeated old request replaces no newer one.
+    requested_at: i64,
     stamp: Time,
     /// The later time of issue of the request and of the JWT that it has deleted.
     issued_at: i64,
@@ -97,8 +102,10 @@ impl Deletion {
             else {
                 return None;
             };
+            let stamp = Time::ZERO + Duration::from_nanos(stamp.parse().ok()?);
             Some(Self {
-                stamp: Time::ZERO + Duration::from_nanos(stamp.parse().ok()?),
+                requested_at: credible(DeleteRequest::stated_issue(request), stamp),
+                stamp,
                 issued_at: issued_at.parse().ok()?,
                 digest: u128::from_str_radix(digest, 16).ok()?,
                 request: request.into(),
@@ -115,18 +122,21 @@ impl Deletion {
             DeleteRequest::decode(&request).ok().filter(|it| it.accounts.contains(&key))?;
         let seconds = decoded.issued_at.clamp(0, unix_seconds(now));
         let stamp = Time::ZERO + Duration::from_secs(seconds.unsigned_abs());
+        let requested_at = credible(decoded.issued_at, stamp);
         // The deleted JWT is unknown, so this covers all of the request's second, as in nats-server.
-        Some(Self { stamp, issued_at: seconds + 1, digest: 0, request })
+        Some(Self { requested_at, stamp, issued_at: seconds + 1, digest: 0, request })
     }
 
     fn covers(&self, jwt: Rank) -> bool {
-        jwt.stamp <= self.stamp || jwt.digest == self.digest || jwt.issued_at < self.issued_at
+        let is_reissued = jwt.issued_at > self.requested_at;
+        let is_earlier = jwt.stamp <= self.stamp || jwt.issued_at < self.issued_at;
+        !is_reissued && (is_earlier || jwt.digest == self.digest)
     }
 }
 
 impl fmt::Display for Deletion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { stamp, issued_at, digest, request } = self;
+        let Self { stamp, issued_at, digest, request, .. } = self;
         write!(f, "{} {issued_at} {digest:x} {request}", stamp.as_nanos())
     }
 }
@@ -198,15 +208,6 @@ impl Registry {
         Ok((!is_outdated && !is_deleted).then(|| Change::Update(Arc::new(account), stamp)))
     }
 
-    fn check_request(&self, jwt: &str) -> Result<DeleteRequest, Refusal> {
-        let request = DeleteRequest::decode(jwt)?;
-        require(self.trust.operator_of(request.issuer).is_some(), "not trusted")?;
-        let names_system =
-            self.trust.system_account.is_some_and(|key| request.accounts.contains(&key));
-        require(!names_system, "not allowed to delete system account")?;
-        Ok(request)
-    }
-
     fn is_news(&self, key: PublicKey, record: &Deletion) -> bool {
         self.deletions.get(&key).is_none_or(|own| own < record)
     }
@@ -215,28 +216,32 @@ impl Registry {
     /// names, with its change if there is one.
     ///
     /// # Errors
-    /// No trusted operator has signed the request, or it names the system account.
+    /// No trusted operator has signed the request, it is not valid at this time, or it names the system account.
     pub fn plan_deletions(
         &self,
         jwt: &str,
         stamp: Time,
     ) -> Result<Vec<(PublicKey, Option<Change>)>, Refusal> {
         let request: Arc<str> = jwt.split_whitespace().collect::<String>().into();
-        let DeleteRequest { issued_at: requested_at, accounts, .. } =
-            self.check_request(&request)?;
-        // A request from the future must not block the account's return.
-        let requested_at = requested_at.min(unix_seconds(stamp));
+        let DeleteRequest { issued_at, accounts, .. } =
+            DeleteRequest::from_client(&request, &self.trust, stamp)?;
+        let requested_at = credible(issued_at, stamp);
         let delete = |key| {
-            // A JWT with a later stamp has overtaken the request.
-            let present =
-                self.accounts.get(&key).map(Entry::rank).filter(|rank| rank.stamp <= stamp);
+            // A JWT with a later stamp or time of issue has overtaken the request.
+            let present = self
+                .accounts
+                .get(&key)
+                .map(Entry::rank)
+                .filter(|rank| rank.stamp <= stamp && rank.issued_at <= requested_at);
             let earlier = self.deletions.get(&key).map(|old| (old.issued_at, old.digest));
             let (issued_at, digest) = present
                 .map(|rank| (rank.issued_at, rank.digest))
                 .or(earlier)
                 .unwrap_or((i64::MIN, 0));
-            let issued_at = issued_at.max(requested_at);
-            let record = Deletion { stamp, issued_at, digest, request: Arc::clone(&request) };
+            // A request from the future must not block the account's return.
+            let issued_at = issued_at.max(requested_at.min(unix_seconds(stamp)));
+            let record =
+                Deletion { requested_at, stamp, issued_at, digest, request: Arc::clone(&request) };
             (key, self.is_news(key, &record).then_some(Change::Delete(key, record)))
         };
         Ok(accounts.into_iter().map(delete).collect())
@@ -255,7 +260,7 @@ impl Registry {
         if !self.is_news(key, &record) {
             return Ok(None);
         }
-        let request = self.check_request(&record.request)?;
+        let request = DeleteRequest::from_record(&record.request, &self.trust, now)?;
         require(request.accounts.contains(&key), "the request is for other accounts")?;
         let is_credible = record.stamp <= now + MAX_SKEW
             && record.issued_at <= unix_seconds(record.stamp + MAX_SKEW);

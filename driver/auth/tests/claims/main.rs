@@ -1,5 +1,6 @@
 //! Tables of a callout's requests, responses and settings, and of an operator's accounts.
 
+mod deletions;
 mod registry;
 mod requests;
 mod responses;

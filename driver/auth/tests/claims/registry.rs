@@ -13,11 +13,11 @@ use serde_json::{Value, json};
 
 use crate::{NOW, issue, merged, now};
 
-fn key(kind: KeyKind, number: u8) -> SigningKey {
+pub(crate) fn key(kind: KeyKind, number: u8) -> SigningKey {
     SigningKey::new(kind, &[number; 32])
 }
 
-fn signed(by: &SigningKey, subject: PublicKey, kind: &str, changes: &Value) -> String {
+pub(crate) fn signed(by: &SigningKey, subject: PublicKey, kind: &str, changes: &Value) -> String {
     let (issuer, subject) = (by.public().to_string(), subject.to_string());
     issue(
         by,
@@ -28,11 +28,11 @@ fn signed(by: &SigningKey, subject: PublicKey, kind: &str, changes: &Value) -> S
     )
 }
 
-fn operator() -> SigningKey {
+pub(crate) fn operator() -> SigningKey {
     key(KeyKind::Operator, 0)
 }
 
-fn registry() -> Registry {
+pub(crate) fn registry() -> Registry {
     let mut trust = Trust::default();
     trust.operators.push(
         Operator::decode(&signed(&operator(), operator().public(), "operator", &json!({})))
@@ -46,7 +46,7 @@ fn deletion(by: &SigningKey, account: PublicKey) -> String {
     signed(by, by.public(), "", &json!({ "nats": { "accounts": [account.to_string()] } }))
 }
 
-fn take(registry: &mut Registry, jwt: &str, source: Source) {
+pub(crate) fn take(registry: &mut Registry, jwt: &str, source: Source) {
     if let Some(change) =
         registry.plan_update(now(), Account::decode(jwt).unwrap(), source).unwrap()
     {
@@ -54,8 +54,10 @@ fn take(registry: &mut Registry, jwt: &str, source: Source) {
     }
 }
 
-fn delete(registry: &mut Registry, account: PublicKey, stamp: Time) {
-    for (_, change) in registry.plan_deletions(&deletion(&operator(), account), stamp).unwrap() {
+fn delete(registry: &mut Registry, account: PublicKey, issued_at: u64, stamp: Time) {
+    let claims = json!({ "iat": issued_at, "nats": { "accounts": [account.to_string()] } });
+    let request = signed(&operator(), operator().public(), "", &claims);
+    for (_, change) in registry.plan_deletions(&request, stamp).unwrap() {
         change.into_iter().for_each(|change| registry.apply(change));
     }
 }
@@ -100,7 +102,7 @@ fn servers_that_miss_changes_or_get_them_late_end_with_the_last_one() {
             let (registry, stamp) =
                 (&mut servers[server], Time::ZERO + Duration::from_secs(10 + step));
             if is_deletion[step as usize] {
-                delete(registry, account, stamp);
+                delete(registry, account, step / 3, stamp);
             } else if let Ok(Some(change)) = registry.plan_update(
                 now(),
                 Account::decode(&jwts[&step.to_string()]).unwrap(),
@@ -132,7 +134,7 @@ fn a_jwt_from_the_future_blocks_no_update() {
     take(&mut registry, &issued(86_400), Source::Undated);
     assert!(registry.has_jwt(account, &issued(1)));
     take(&mut registry, &issued(2), Source::Store(later(86_400)));
-    delete(&mut registry, account, later(2));
+    delete(&mut registry, account, NOW + 2, later(2));
     assert!(registry.is_deleted(account));
     // A clock that is a little ahead still orders the JWTs.
     take(&mut registry, &issued(60), Source::Push(later(3)));
@@ -150,7 +152,7 @@ fn only_a_changed_jwt_restores_a_deleted_account() {
         ["a", "b"].map(|name| signed(&operator(), account, "account", &json!({ "name": name })));
     take(&mut registry, &first, Source::Push(now()));
     let later = now() + Duration::from_secs(1);
-    delete(&mut registry, account, now());
+    delete(&mut registry, account, 0, now());
     for (jwt, source, is_restored) in [
         (&first, Source::Push(later), false),
         (&changed, Source::Push(now()), false),

@@ -82,8 +82,7 @@ impl Operator {
     }
 
     pub(super) fn deletion_with(&self, account: &KeyPair, changes: &Value) -> String {
-        let claims =
-            json!({ "sub": self.key.public_key(), "nats": { "accounts": [account.public_key()] } });
+        let claims = json!({ "sub": self.key.public_key(), "iat": self.issued_at.get(), "nats": { "accounts": [account.public_key()] } });
         sign(&self.key, claims, changes)
     }
 
