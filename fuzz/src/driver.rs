@@ -61,11 +61,7 @@ pub fn settings(input: &[u8]) {
 }
 
 /// Takes a list of NATS URLs. Its form for logs has no credentials, and names the same servers.
-/// The input is also read as a user's nkey.
 pub fn nats_urls(input: &[u8]) {
-    if jetwake_net::nkey::public_key(&String::from_utf8_lossy(input)).is_some() {
-        assert_eq!((input[0], input.len()), (b'U', 56));
-    }
     let show = |list: &str| {
         format!("{:?}", NatsAccess { servers: vec![list.into()], ..Default::default() })
     };

@@ -1,12 +1,14 @@
 //! Keys in the text form of NATS. Upstream: `strkey.go` in `nats-io/nkeys`.
 
+mod points;
+
 use std::fmt;
 
-use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use crc::{CRC_16_XMODEM, Crc};
 use data_encoding::BASE32_NOPAD;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 
+use crate::encoding;
 use crate::refusal::Refusal;
 
 const CHECKSUM: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
@@ -49,14 +51,19 @@ pub struct PublicKey {
 }
 
 impl PublicKey {
-    /// Returns `None` unless the text is a key of this kind with a correct checksum.
+    /// Returns `None` unless the text is a key of this kind with a correct checksum. A placeholder such as
+    /// 32 zero bytes is no key: its point has a small order, so anyone could sign for it.
     pub fn parse(kind: KeyKind, text: &str) -> Option<Self> {
         if text.len() != TEXT_LENGTH {
             return None;
         }
         let decoded = BASE32_NOPAD.decode(text.as_bytes()).ok()?;
         let key = Self { kind, bytes: decoded.get(1..33)?.try_into().ok()? };
-        (key.to_string() == text).then_some(key)
+        let is_usable = match kind {
+            KeyKind::Curve => points::is_curve_key(key.bytes),
+            _ => points::is_signing_key(key.bytes),
+        };
+        (is_usable && key.to_string() == text).then_some(key)
     }
 
     /// Like [`parse`](Self::parse), for a key in this field of claims.
@@ -65,6 +72,15 @@ impl PublicKey {
         // The text may be a seed by mistake, so only its beginning is shown.
         let start = || text.chars().take(8).collect::<String>();
         Self::parse(kind, text).ok_or_else(|| Refusal::quoting(&cause(), &start()))
+    }
+
+    /// Whether a client has signed a server's nonce with this key. The signature is in base64.
+    pub fn has_signed_nonce(&self, nonce: &str, signature: &str) -> bool {
+        let text = signature.as_bytes();
+        let signature = encoding::decode(text).or_else(|| encoding::decode_padded(text));
+        // A signature of an empty nonce could be replayed.
+        !nonce.is_empty()
+            && signature.is_some_and(|bytes| self.has_signed(nonce.as_bytes(), &bytes))
     }
 
     pub(crate) fn has_signed(&self, message: &[u8], signature: &[u8]) -> bool {
@@ -97,7 +113,7 @@ impl SigningKey {
 
     /// Signs a server's nonce, as a client does. Returns the signature in base64.
     pub fn sign(&self, nonce: &str) -> String {
-        BASE64_URL_SAFE_NO_PAD.encode(self.pair.sign(nonce.as_bytes()))
+        encoding::encode(self.pair.sign(nonce.as_bytes()))
     }
 
     /// The key that verifies its tokens.

@@ -15,6 +15,7 @@ mod account;
 mod applicant;
 mod callout;
 mod delete_request;
+mod encoding;
 mod json;
 mod key;
 mod networks;

@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
 use jetwake::Time;
 use jetwake_router::{Labels, Permissions};
 
@@ -43,7 +42,8 @@ impl Credential {
     pub fn verify(jwt: &str, applicant: &Applicant) -> Result<Self, Refusal> {
         let read = || {
             let claims = UserClaims::decode(jwt)?;
-            let has_signed = has_signed(claims.subject()?, applicant);
+            let has_signed = PublicKey::parse(KeyKind::User, claims.subject()?)
+                .is_some_and(|key| key.has_signed_nonce(&applicant.nonce, &applicant.connect.sig));
             Self::new(claims, if has_signed { Proof::Signature } else { Proof::None })
         };
         read().map_err(|cause| cause.within("the user JWT"))
@@ -80,16 +80,6 @@ impl Credential {
             terms.is_bearer() == Ok(true) || has_signing_key && terms.are_empty() == Ok(true)
         })
     }
-}
-
-fn has_signed(user: &str, applicant: &Applicant) -> bool {
-    let (nonce, text) = (&applicant.nonce, &applicant.connect.sig);
-    let signature = BASE64_URL_SAFE_NO_PAD.decode(text).or_else(|_| BASE64_STANDARD.decode(text));
-    let (Some(key), Ok(signature)) = (PublicKey::parse(KeyKind::User, user), signature) else {
-        return false;
-    };
-    // A signature of an empty nonce could be replayed.
-    !nonce.is_empty() && key.has_signed(nonce.as_bytes(), &signature)
 }
 
 /// What a server keeps of a login, to judge it again whenever its account changes.

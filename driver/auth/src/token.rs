@@ -2,12 +2,9 @@
 
 use std::time::Duration;
 
-use base64::Engine;
-use base64::alphabet::URL_SAFE;
-use base64::engine::GeneralPurpose;
-use base64::engine::general_purpose::NO_PAD;
 use jetwake::Time;
 
+use crate::encoding;
 use crate::json::{Document, Fields};
 use crate::key::{KeyKind, PublicKey, SigningKey};
 use crate::refusal::{Refusal, require};
@@ -17,9 +14,6 @@ pub(crate) const MAX_TOKEN: usize = 1 << 20;
 /// The newest version of claims.
 pub(crate) const VERSION: i64 = 2;
 const HEADER: &str = r#"{"typ":"JWT","alg":"ed25519-nkey"}"#;
-/// Go ignores the unused bits of the last digit.
-const BASE64: GeneralPurpose =
-    GeneralPurpose::new(&URL_SAFE, NO_PAD.with_decode_allow_trailing_bits(true));
 
 pub(crate) fn unix_seconds(time: Time) -> i64 {
     time.as_timestamp() / 1_000_000_000
@@ -28,8 +22,8 @@ pub(crate) fn unix_seconds(time: Time) -> i64 {
 impl SigningKey {
     /// Signs the JSON of claims, and returns their JWT.
     pub fn issue(&self, claims: &[u8]) -> String {
-        let signed = format!("{}.{}", BASE64.encode(HEADER), BASE64.encode(claims));
-        format!("{signed}.{}", BASE64.encode(self.pair.sign(signed.as_bytes())))
+        let signed = format!("{}.{}", encoding::encode(HEADER), encoding::encode(claims));
+        format!("{signed}.{}", encoding::encode(self.pair.sign(signed.as_bytes())))
     }
 }
 
@@ -186,8 +180,6 @@ fn check_header(header: Fields<'_>) -> Result<(), Refusal> {
     }
 }
 
-/// Like Go, it skips line ends, such as the one that a script prints after a token.
 fn decode_part(part: &[u8]) -> Result<Vec<u8>, Refusal> {
-    let digits: Vec<_> = part.iter().copied().filter(|byte| !b"\r\n".contains(byte)).collect();
-    BASE64.decode(digits).map_err(|_| Refusal::new("expected a JWT, found invalid base64"))
+    encoding::decode(part).ok_or_else(|| Refusal::new("expected a JWT, found invalid base64"))
 }

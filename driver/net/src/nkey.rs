@@ -1,4 +1,4 @@
-//! NATS's Ed25519 keys in their text form. Upstream: `strkey.go` in `nats-io/nkeys`.
+//! The seeds with which this process logs in to a NATS server. Upstream: `strkey.go` in `nats-io/nkeys`.
 
 use crc::{CRC_16_XMODEM, Crc};
 use data_encoding::BASE32_NOPAD;
@@ -6,10 +6,10 @@ use ring::signature::{Ed25519KeyPair, KeyPair};
 
 /// The checksum at the end of an nkey, in little-endian order.
 const NKEY_CHECKSUM: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
-/// The first five bits of a seed: `S` in base32. The next eight are the key's role.
+/// The first five bits of a seed: `S` in base32. The next five are the key's role.
 const SEED_PREFIX: u8 = 18;
-/// The first byte of a user's public nkey: `U` in base32.
-const USER_PREFIX: u8 = 20 << 3;
+/// The bits of the second byte after the role, which are zero for Ed25519.
+const ALGORITHM_BITS: u8 = 0x3f;
 
 fn decode(text: &str) -> Option<Vec<u8>> {
     let bytes = BASE32_NOPAD.decode(text.as_bytes()).ok()?;
@@ -17,16 +17,11 @@ fn decode(text: &str) -> Option<Vec<u8>> {
     (NKEY_CHECKSUM.checksum(body).to_le_bytes() == *checksum).then(|| body.into())
 }
 
-/// Decodes a user's public key.
-pub fn public_key(nkey: &str) -> Option<[u8; 32]> {
-    decode(nkey)?.strip_prefix(&[USER_PREFIX])?.try_into().ok()
-}
-
 /// Signs a nonce. Returns the public key and the signature, if the seed is valid.
 pub fn sign(seed: &str, nonce: &[u8]) -> Option<(String, Vec<u8>)> {
-    let seed = decode(seed)?;
+    let seed = decode(seed.trim())?;
     let ([first, second], secret) = seed.split_first_chunk()?;
-    (first >> 3 == SEED_PREFIX).then_some(())?;
+    (first >> 3 == SEED_PREFIX && second & ALGORITHM_BITS == 0).then_some(())?;
     let pair = Ed25519KeyPair::from_seed_unchecked(secret).ok()?;
     let mut public = [&[(first << 5) | (second >> 3)], pair.public_key().as_ref()].concat();
     public.extend(NKEY_CHECKSUM.checksum(&public).to_le_bytes());
@@ -53,7 +48,6 @@ mod tests {
         for pair in [nkeys::KeyPair::new_user(), nkeys::KeyPair::new_account()] {
             let (seed, key) = (pair.seed().unwrap(), pair.public_key());
             assert_eq!(sign(&seed, b"nonce"), Some((key.clone(), pair.sign(b"nonce").unwrap())));
-            assert_eq!(public_key(&key).is_some(), key.starts_with('U'));
             let other = if &seed[9..10] == "A" { "B" } else { "A" };
             let mistyped = [&seed[..9], other, &seed[10..]].concat();
             for invalid in [&mistyped, &seed[..56], &key, "", "SU!"] {

@@ -16,8 +16,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use jetwake::options::AccountOptions;
-use jetwake_auth::CalloutSettings;
-use jetwake_net::nkey::public_key;
+use jetwake_auth::{CalloutSettings, KeyKind, PublicKey};
 use jetwake_router::{AccountSubjects, Limits, Role};
 use jetwake_tokio::disk::{KeySources, owner};
 use jetwake_tokio::memory_budget::MemoryBudget;
@@ -432,8 +431,8 @@ impl Config {
                 Credentials::Password { user, .. } if user.is_empty() => {
                     "found a user without a name".into()
                 }
-                Credentials::Nkey(key) if public_key(key).is_none() => {
-                    "found an nkey that is not a user's public key, which begins with U".into()
+                Credentials::Nkey(key) if PublicKey::parse(KeyKind::User, key).is_none() => {
+                    "found an nkey that is not a user's public key, which begins with U and is no placeholder".into()
                 }
                 _ if !names.insert(credentials.name()) => {
                     format!("found {:?} twice", credentials.name())

@@ -2,11 +2,9 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
 use jetwake::sorted::SortedSet;
-use jetwake_net::nkey::public_key;
+use jetwake_auth::{KeyKind, PublicKey};
 use ring::digest::{SHA256, digest};
-use ring::signature::{ED25519, UnparsedPublicKey};
 use tokio::sync::Semaphore;
 
 use crate::aside;
@@ -101,10 +99,5 @@ impl Claim {
 }
 
 fn is_signed(nkey: &str, nonce: &str, signature: &str) -> bool {
-    let signature =
-        BASE64_URL_SAFE_NO_PAD.decode(signature).or_else(|_| BASE64_STANDARD.decode(signature));
-    let (Some(key), Ok(signature)) = (public_key(nkey), signature) else { return false };
-    // A signature of an empty nonce could be replayed.
-    !nonce.is_empty()
-        && UnparsedPublicKey::new(&ED25519, key).verify(nonce.as_bytes(), &signature).is_ok()
+    PublicKey::parse(KeyKind::User, nkey).is_some_and(|key| key.has_signed_nonce(nonce, signature))
 }

@@ -1,6 +1,7 @@
 //! Tables of a callout's requests, responses and settings, and of an operator's accounts.
 
 mod deletions;
+mod keys;
 mod registry;
 mod requests;
 mod responses;

@@ -84,7 +84,7 @@ fn operator(setting: &Setting<'_>) -> Result<Operator> {
     Operator::decode(&jwt).map_err(|why| setting.error(format!("invalid operator JWT: {why}")))
 }
 
-fn account_key(setting: &Setting<'_>) -> Result<PublicKey> {
+pub(super) fn account_key(setting: &Setting<'_>) -> Result<PublicKey> {
     PublicKey::parse(KeyKind::Account, &setting.text()?)
         .ok_or_else(|| setting.error("expected an account's public key, which begins with A"))
 }

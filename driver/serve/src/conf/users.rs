@@ -91,8 +91,11 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
 
 fn account(name: &str, role: Role, setting: &Setting<'_>, config: &mut Config) -> Result<()> {
     let mut block = setting.block()?;
-    // It identifies the account only to imports and auth callout.
-    block.ignore("nkey");
+    if let Some(nkey) = block.take("nkey")? {
+        operator::account_key(&nkey)?;
+        // It identifies the account only to imports and auth callout.
+        nkey.ignore();
+    }
     if let Some(limits) = block.get("limits", client_limits)? {
         config.client_limits.insert(name.into(), limits);
     }
