@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use jetwake::Time;
 use jetwake::subject::is_valid_filter;
-use jetwake_auth::{Applicant, Callout, CalloutSettings, KeyKind, PublicKey, SigningKey, Zone};
+use jetwake_auth::{
+    AllowedAlgorithms, Applicant, Callout, CalloutSettings, KeyKind, PublicKey, SigningKey, Zone,
+};
 
 /// A response whose user is to be inserted.
 const RESPONSE: &str = r#"{"iss":"ISSUER","sub":"USER","aud":"SERVER",
@@ -37,21 +39,23 @@ pub fn response(input: &[u8]) {
     };
     let applicant = Applicant { host: Some([10, 1, 2, 3].into()), ..Applicant::default() };
     let now = Time::ZERO + Duration::from_secs(1_800_014_400);
-    let is_admitted = |response: &[u8]| match callout.judge(now, &applicant, user, response) {
-        Ok(grant) => {
-            for rules in [grant.permissions.publish, grant.permissions.subscribe] {
-                let rules = rules.allow.iter().flatten().chain(&rules.deny);
-                let mut words = rules.flat_map(|rule| rule.split(' '));
-                assert!(words.all(|word| is_valid_filter(word.as_bytes())));
+    let allowed = AllowedAlgorithms::default();
+    let is_admitted =
+        |response: &[u8]| match callout.judge(now, allowed, &applicant, user, response) {
+            Ok(grant) => {
+                for rules in [grant.permissions.publish, grant.permissions.subscribe] {
+                    let rules = rules.allow.iter().flatten().chain(&rules.deny);
+                    let mut words = rules.flat_map(|rule| rule.split(' '));
+                    assert!(words.all(|word| is_valid_filter(word.as_bytes())));
+                }
+                true
             }
-            true
-        }
-        Err(refusal) => {
-            let cause = refusal.to_string();
-            assert!(cause.len() < 4096 && !cause.contains(char::is_control), "{cause:?}");
-            false
-        }
-    };
+            Err(refusal) => {
+                let cause = refusal.to_string();
+                assert!(cause.len() < 4096 && !cause.contains(char::is_control), "{cause:?}");
+                false
+            }
+        };
     assert!(!is_admitted(input));
     is_admitted(issue(&text).as_bytes());
     is_admitted(issue(&RESPONSE.replace("TOKEN", &issue(&text))).as_bytes());

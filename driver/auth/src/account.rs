@@ -3,6 +3,7 @@
 //! Invariant: only claims that nats-server finds valid are decoded, apart from their time and their issuer.
 
 mod activation;
+mod info;
 mod limits;
 mod revocations;
 mod signers;
@@ -15,26 +16,27 @@ use jetwake::Time;
 use jetwake_router::Permissions;
 use ring::digest::{SHA256, digest};
 
+use self::info::check_info;
 pub use self::limits::JetStreamLimits;
 pub(crate) use self::limits::Limits;
 pub(crate) use self::revocations::Revocations;
 pub(crate) use self::signers::{Scope, Signers};
 pub use self::subjects::AccountHashes;
 pub(crate) use self::subjects::Subjects;
+use crate::algorithm::Algorithm;
 use crate::json::Fields;
 use crate::key::{KeyKind, PublicKey};
 use crate::permissions::Stated;
 use crate::refusal::{Refusal, require};
 use crate::settings::{ANY_ACCOUNT, CalloutSettings};
-use crate::token::{Token, Validity};
+use crate::token::{ClaimType, Token};
+use crate::validity::Validity;
 
-/// Maximum bytes of a description, and of a URL.
-const MAX_INFO: usize = 8192;
-
-/// The claims about an account, with a valid signature of an operator's key.
+/// The claims about an account, with a valid signature. Whether its issuer is trusted is yet to be checked.
 #[derive(Debug)]
 pub struct Account {
     pub(crate) key: PublicKey,
+    pub(crate) algorithm: Algorithm,
     pub(crate) issuer: PublicKey,
     pub(crate) issued_at: i64,
     pub(crate) validity: Validity,
@@ -64,11 +66,11 @@ impl Account {
     /// # Errors
     /// Its signature or one of its claims is invalid.
     pub fn decode(jwt: &str) -> Result<Self, Refusal> {
-        let token = Token::decode_versioned(jwt, "account", KeyKind::Operator)?;
+        let token = Token::decode(jwt, ClaimType::Account)?;
+        token.check_public_key()?;
         let (claims, nats) = (token.claims(), token.claims().object("nats")?);
         let key = PublicKey::of_field("sub", KeyKind::Account, claims.text("sub")?)?;
-        // Version 1 ignores the fields that version 2 has added.
-        let added = if token.version == 1 { Fields::NONE } else { nats };
+        let added = token.added_fields()?;
         if token.version == 1 {
             // It has no scopes.
             nats.texts("signing_keys")?;
@@ -89,6 +91,7 @@ impl Account {
         let defaults = Stated::read(added.object("default_permissions")?).and_then(Stated::checked);
         Ok(Self {
             key,
+            algorithm: token.algorithm,
             issuer: token.issuer,
             issued_at: token.issued_at,
             validity: token.validity,
@@ -114,6 +117,7 @@ impl Account {
     pub(crate) fn provisional(key: PublicKey, issuer: PublicKey) -> Self {
         Self {
             key,
+            algorithm: Algorithm::Current,
             issuer,
             issued_at: 0,
             validity: Validity::default(),
@@ -136,7 +140,7 @@ impl Account {
     /// # Errors
     /// It is no account's JWT.
     pub fn subject_of(jwt: &str) -> Result<PublicKey, Refusal> {
-        let token = Token::decode_versioned(jwt, "account", KeyKind::Operator)?;
+        let token = Token::decode(jwt, ClaimType::Account)?;
         PublicKey::of_field("sub", KeyKind::Account, token.claims().text("sub")?)
     }
 
@@ -150,7 +154,8 @@ impl Account {
         &self.name
     }
 
-    /// Whether the account has begun, and has not expired.
+    /// Whether the account has begun, and has not expired. [`Registry::is_valid`](crate::Registry::is_valid)
+    /// also checks its operator.
     pub fn is_valid(&self, now: Time) -> bool {
         self.validity.includes(now)
     }
@@ -210,22 +215,6 @@ impl Account {
             .into_iter()
             .filter_map(|(name, is_set)| is_set.then_some(name))
     }
-}
-
-/// Checks `description` and `info_url`.
-fn check_info(fields: Fields<'_>) -> Result<(), Refusal> {
-    let url = fields.text("info_url")?;
-    require(fields.text("description")?.len() <= MAX_INFO, "description: it is longer than 8 KiB")?;
-    let has_host = url.split_once("://").is_some_and(|(scheme, rest)| {
-        let host = rest.split(['/', '?', '#', ':']).next().unwrap_or_default();
-        scheme.starts_with(|first: char| first.is_ascii_alphabetic())
-            && !host.is_empty()
-            && !host.contains(' ')
-    });
-    require(
-        url.is_empty() || has_host && url.len() <= MAX_INFO,
-        "info_url: expected a URL with a host",
-    )
 }
 
 /// Returns whether there is a `trace`.

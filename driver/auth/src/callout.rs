@@ -9,13 +9,14 @@ use ring::digest::{SHA512_256, digest};
 use serde_json::json;
 
 use crate::account::Account;
+use crate::algorithm::AllowedAlgorithms;
 use crate::applicant::{Applicant, TlsSession, without_empty};
 use crate::key::{KeyKind, PublicKey, SigningKey};
 use crate::pass::Credential;
 use crate::refusal::{Refusal, require};
 use crate::settings::{ANY_ACCOUNT, CalloutSettings};
 use crate::times::Zone;
-use crate::token::{MAX_TOKEN, Token, VERSION, unix_seconds};
+use crate::token::{ClaimType, MAX_TOKEN, Token, VERSION, unix_seconds};
 use crate::user::{Grant, UserClaims};
 use crate::xkey::{OVERHEAD, SharedKey};
 
@@ -127,15 +128,16 @@ impl Callout {
     pub fn judge(
         &self,
         now: Time,
+        algorithms: AllowedAlgorithms,
         applicant: &Applicant,
         user_key: PublicKey,
         response: &[u8],
     ) -> Result<Grant, Refusal> {
         let user_key = user_key.to_string();
         let is_issuer = |token: &Token| require(token.issuer == self.settings.issuer, OTHER_ISSUER);
-        let jwt = self.read_response(now, &user_key, response, is_issuer);
+        let jwt = self.read_response(now, algorithms, &user_key, response, is_issuer);
         let jwt = jwt.map_err(|cause| cause.within("the response"))?;
-        let grant = self.admit(now, applicant, &user_key, &jwt);
+        let grant = self.admit(now, algorithms, applicant, &user_key, &jwt);
         let mut grant = grant.map_err(|cause| cause.within("the user JWT"))?;
         self.settings.confine(None, &grant.account, &mut grant.permissions);
         Ok(grant)
@@ -150,6 +152,7 @@ impl Callout {
     pub fn judge_for(
         &self,
         now: Time,
+        algorithms: AllowedAlgorithms,
         (account, is_strict): (&Account, bool),
         user_key: PublicKey,
         response: &[u8],
@@ -160,7 +163,7 @@ impl Callout {
             require(named == account.key, "issuer_account: expected the account of the callout")?;
             account.check_unscoped(token.issuer, is_strict)
         };
-        let jwt = self.read_response(now, &user_key, response, is_accounts);
+        let jwt = self.read_response(now, algorithms, &user_key, response, is_accounts);
         let jwt = jwt.map_err(|cause| cause.within("the response"))?;
         let read = || {
             let user = UserClaims::decode(&jwt)?;
@@ -184,6 +187,7 @@ impl Callout {
     fn read_response(
         &self,
         now: Time,
+        algorithms: AllowedAlgorithms,
         user_key: &str,
         response: &[u8],
         check_issuer: impl FnOnce(&Token) -> Result<(), Refusal>,
@@ -197,10 +201,11 @@ impl Callout {
         };
         let opened = shared.map(open).transpose()?;
         let token = opened.as_deref().unwrap_or(response);
-        let token = Token::decode(token, "authorization_response", KeyKind::Account)?;
+        let token = Token::decode(token, ClaimType::Response)?;
+        algorithms.check(token.algorithm)?;
         let (claims, nats) = (token.claims(), token.claims().object("nats")?);
         check_issuer(&token)?;
-        token.check_validity(now)?;
+        token.validity.remainder(now)?;
         require(claims.text("sub")? == user_key, OTHER_USER)?;
         let is_for_this_server = claims.text("aud")? == self.server_id().to_string();
         require(is_for_this_server, "aud: expected the ID of this server")?;
@@ -217,11 +222,13 @@ impl Callout {
     fn admit(
         &self,
         now: Time,
+        algorithms: AllowedAlgorithms,
         applicant: &Applicant,
         user_key: &str,
         jwt: &str,
     ) -> Result<Grant, Refusal> {
         let user = UserClaims::decode(jwt)?;
+        algorithms.check(user.0.algorithm)?;
         require(user.0.issuer == self.settings.issuer, OTHER_ISSUER)?;
         require(user.0.issuer_account() == Ok(None), "issuer_account: only for operator mode")?;
         require(user.subject()? == user_key, OTHER_USER)?;

@@ -2,14 +2,30 @@
 
 use jetwake::Time;
 
+use crate::algorithm::Algorithm;
+use crate::json::Fields;
 use crate::key::{KeyKind, PublicKey};
 use crate::refusal::{Refusal, require};
-use crate::token::{Token, Validity};
+use crate::token::{ClaimType, Token, Unverified};
 use crate::trust::Trust;
+use crate::validity::Validity;
+
+/// The types that a request cannot have, so that no claims with another purpose delete an account.
+const OTHER_TYPES: [&str; 8] = [
+    "operator",
+    "account",
+    "user",
+    "activation",
+    "authorization_request",
+    "authorization_response",
+    "cluster",
+    "server",
+];
 
 /// A request to delete accounts, with a valid signature. Whether its issuer is trusted is yet to be checked.
 #[derive(Debug)]
 pub(crate) struct DeleteRequest {
+    algorithm: Algorithm,
     issuer: PublicKey,
     pub(crate) issued_at: i64,
     validity: Validity,
@@ -18,17 +34,22 @@ pub(crate) struct DeleteRequest {
 
 impl DeleteRequest {
     pub(crate) fn decode(jwt: &str) -> Result<Self, Refusal> {
-        let token = Token::decode(jwt.as_bytes(), "", KeyKind::Operator)?;
+        let token = Token::decode(jwt, ClaimType::Generic)?;
         let (claims, nats) = (token.claims(), token.claims().object("nats")?);
         require(claims.text("sub")? == token.issuer.to_string(), "not self signed")?;
-        require(nats.has("accounts"), "malformed request: expected accounts")?;
+        let accounts = nats.exact("accounts").and_then(Fields::as_texts);
+        let accounts =
+            accounts.ok_or_else(|| Refusal::new("malformed request: expected accounts"))?;
+        let is_generic = !OTHER_TYPES.contains(&token.claim_type()?);
+        require(is_generic, "malformed request: type: expected generic, or none")?;
         let account =
             |text| PublicKey::of_field("malformed request: accounts", KeyKind::Account, text);
         Ok(Self {
+            algorithm: token.algorithm,
             issuer: token.issuer,
             issued_at: token.issued_at,
             validity: token.validity.without_negative_expiry(),
-            accounts: nats.texts("accounts")?.into_iter().map(account).collect::<Result<_, _>>()?,
+            accounts: accounts.into_iter().map(account).collect::<Result<_, _>>()?,
         })
     }
 
@@ -43,6 +64,7 @@ impl DeleteRequest {
     pub(crate) fn from_record(jwt: &str, trust: &Trust, now: Time) -> Result<Self, Refusal> {
         let request = Self::decode(jwt)?;
         require(trust.operator_of(request.issuer).is_some(), "not trusted")?;
+        trust.check_in_force(now, request.issuer, request.algorithm)?;
         let names_system = trust.system_account.is_some_and(|key| request.accounts.contains(&key));
         require(!names_system, "not allowed to delete system account")?;
         require(request.validity.has_begun(now), "nbf: the request is not yet valid")?;
@@ -51,6 +73,7 @@ impl DeleteRequest {
 
     /// The `iat` of a request, or zero. Its signature is not checked, because that is costly.
     pub(crate) fn stated_issue(jwt: &str) -> i64 {
-        Token::stated_issue(jwt).unwrap_or(0)
+        let request = Unverified::parse(jwt.as_bytes(), ClaimType::Generic);
+        request.map_or(0, |request| request.stated().issued_at)
     }
 }

@@ -49,6 +49,16 @@ impl<'a> Fields<'a> {
         self.matching(key).any(|value| !value.is_null())
     }
 
+    /// The value of a key that matches only in this case, even if it is `null`.
+    pub(crate) fn exact(self, key: &str) -> Option<Self> {
+        self.0.get(key).map(Self)
+    }
+
+    /// The [exact](Self::exact) key's string, or else an empty one.
+    pub(crate) fn exact_text(self, key: &str) -> &'a str {
+        self.exact(key).and_then(Self::as_text).unwrap_or_default()
+    }
+
     /// Copies an object, without the entries that `omit` selects.
     pub(crate) fn to_document(self, omit: impl Fn(&str, Fields<'_>) -> bool) -> Document {
         let mut entries = self.0.as_object().cloned().unwrap_or_default();
@@ -98,6 +108,15 @@ impl<'a> Fields<'a> {
         self.0.as_str()
     }
 
+    pub(crate) fn as_texts(self) -> Option<Vec<&'a str>> {
+        let text = |item: &'a Value| if item.is_null() { Some("") } else { item.as_str() };
+        self.0.as_array()?.iter().map(text).collect()
+    }
+
+    pub(crate) fn is_true(self) -> bool {
+        self.0.as_bool() == Some(true)
+    }
+
     pub(crate) fn as_integer(self) -> Option<i64> {
         if self.0.is_null() { Some(0) } else { self.0.as_i64() }
     }
@@ -110,7 +129,7 @@ impl<'a> Fields<'a> {
         if self.0.is_null() {
             return Some(Vec::new());
         }
-        self.0.as_array()?.iter().map(Self::of).collect()
+        self.0.as_array()?.iter().map(|item| Self(item).as_object()).collect()
     }
 
     pub(crate) fn is_object(self) -> bool {
@@ -130,9 +149,8 @@ impl<'a> Fields<'a> {
     }
 
     pub(crate) fn texts(self, key: &str) -> Result<Vec<&'a str>> {
-        let text = |item: &'a Value| if item.is_null() { Some("") } else { item.as_str() };
-        let texts = |list: &'a Value| list.as_array()?.iter().map(text).collect();
-        self.get(key, "a list of strings", texts).map(Option::unwrap_or_default)
+        self.get(key, "a list of strings", |list| Self(list).as_texts())
+            .map(Option::unwrap_or_default)
     }
 
     pub(crate) fn object(self, key: &str) -> Result<Self> {

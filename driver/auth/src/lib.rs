@@ -12,6 +12,7 @@
 //! Tokens are read as nats-server reads them. Upstream: `auth.go`, `auth_callout.go`, and `nats-io/jwt`.
 
 mod account;
+mod algorithm;
 mod applicant;
 mod callout;
 mod delete_request;
@@ -30,9 +31,11 @@ mod times;
 mod token;
 mod trust;
 mod user;
+mod validity;
 mod xkey;
 
 pub use account::{Account, AccountHashes, JetStreamLimits};
+pub use algorithm::AllowedAlgorithms;
 pub use applicant::{Applicant, ConnectOptions, TlsSession};
 pub use callout::{Callout, Request, ServerDescription};
 pub use key::{KeyKind, PublicKey, SigningKey};

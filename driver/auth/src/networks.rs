@@ -35,17 +35,33 @@ impl Network {
     }
 }
 
-/// Checks a host against `src`, which is a list, or one string with commas.
-pub(crate) fn check_source(user: Fields<'_>, host: Option<IpAddr>) -> Result<(), Refusal> {
-    let texts = match user.text("src") {
-        Ok(joined) => joined.split(',').map(str::trim).filter(|text| !text.is_empty()).collect(),
-        Err(_) => user.texts("src")?,
-    };
-    let mut is_inside = texts.is_empty();
-    for text in texts {
-        let network = Network::parse(text)
-            .ok_or_else(|| Refusal::quoting("src: expected a network, found", text))?;
-        is_inside |= host.is_some_and(|host| network.contains(host));
+/// The entries of `src`, which is a list, or one string with commas.
+pub(crate) fn sources(user: Fields<'_>) -> Result<Vec<&str>, Refusal> {
+    match user.text("src") {
+        Ok(joined) => {
+            Ok(joined.split(',').map(str::trim).filter(|text| !text.is_empty()).collect())
+        }
+        Err(_) => user.texts("src"),
     }
-    require(is_inside, "src: the client's address is in none of the networks")
+}
+
+fn network(text: &str) -> Result<Network, Refusal> {
+    Network::parse(text).ok_or_else(|| Refusal::quoting("src: expected a network, found", text))
+}
+
+/// Checks that each entry of `src` is a network.
+pub(crate) fn validate_sources(user: Fields<'_>) -> Result<(), Refusal> {
+    sources(user)?.into_iter().try_for_each(|text| network(text).map(drop))
+}
+
+/// Checks a host against `src`. The first match ends the search, also before an invalid entry of a scope.
+pub(crate) fn check_source(user: Fields<'_>, host: Option<IpAddr>) -> Result<(), Refusal> {
+    let texts = sources(user)?;
+    for text in &texts {
+        let network = network(text)?;
+        if host.is_some_and(|host| network.contains(host)) {
+            return Ok(());
+        }
+    }
+    require(texts.is_empty(), "src: the client's address is in none of the networks")
 }

@@ -8,13 +8,14 @@ use jetwake::Time;
 use jetwake_router::{Labels, Permissions};
 
 use crate::account::{Account, Scope};
+use crate::algorithm::{Algorithm, AllowedAlgorithms};
 use crate::applicant::Applicant;
 use crate::key::{KeyKind, PublicKey};
 use crate::permissions::Stated;
 use crate::refusal::{Refusal, require};
 use crate::template::{Party, Values};
 use crate::times::Zone;
-use crate::token::Token;
+use crate::token::has_post_quantum_header;
 use crate::user::{Grant, UserClaims};
 
 /// A user's JWT with a valid signature. Whether its account honours it is yet to be checked.
@@ -49,9 +50,9 @@ impl Credential {
         read().map_err(|cause| cause.within("the user JWT"))
     }
 
-    /// Whether a text is meant as a user's JWT, which may still be invalid.
+    /// Whether a text has the form of a user's JWT, which may still be invalid, or has a post-quantum key.
     pub fn is_offered_in(jwt: &str) -> bool {
-        Token::states_type(jwt, "user")
+        UserClaims::has_form(jwt) || has_post_quantum_header(jwt)
     }
 
     pub(crate) fn from_callout(claims: UserClaims) -> Result<Self, Refusal> {
@@ -89,6 +90,7 @@ pub struct Pass {
     subject: Box<str>,
     name: Box<str>,
     tags: Box<[String]>,
+    algorithm: Algorithm,
     issuer: PublicKey,
     issued_at: i64,
     scope: Option<Arc<Scope>>,
@@ -134,7 +136,7 @@ impl Pass {
         let (subject, name, tags) = (claims.subject()?, claims.name()?, claims.0.tags()?);
         let scope = account.scope_of(claims.0.issuer, is_strict)?;
         let (terms, stated) = match scope {
-            None => (claims.terms()?, Stated::read(claims.terms()?.fields)?.checked()?),
+            None => (claims.terms()?, Stated::read(claims.terms()?.fields)?),
             Some(scope) => {
                 require(
                     claims.terms()?.are_empty()?,
@@ -161,6 +163,7 @@ impl Pass {
             subject: subject.into(),
             name: name.into(),
             tags: tags.into(),
+            algorithm: claims.0.algorithm,
             issuer: claims.0.issuer,
             issued_at: claims.0.issued_at,
             scope: scope.cloned(),
@@ -184,7 +187,14 @@ impl Pass {
         &self,
         now: Time,
         (account, is_strict): (&Account, bool),
+        algorithms: AllowedAlgorithms,
     ) -> Result<Grant, Dismissal> {
+        if let Err(cause) = algorithms.check(self.algorithm) {
+            return Err(Dismissal {
+                error: Some(Dismissal::VIOLATION),
+                cause: cause.within("the user JWT"),
+            });
+        }
         if self.is_bearer && account.limits.disallows_bearer {
             return Err(Dismissal::new(Dismissal::VIOLATION, "the account allows no bearer token"));
         }

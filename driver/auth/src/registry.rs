@@ -65,14 +65,38 @@ impl Registry {
 
     /// Whether an account's operator requires signing keys.
     pub fn has_strict_operator(&self, account: &Account) -> bool {
-        self.trust.operator_of(account.issuer).is_some_and(|operator| operator.is_strict())
+        self.trust.is_strict(account.issuer)
+    }
+
+    /// Whether an account is valid at this time, and its operator too, and whether its algorithm is allowed.
+    pub fn is_valid(&self, now: Time, account: &Account) -> bool {
+        self.check_valid(now, account).is_ok()
+    }
+
+    fn check_valid(&self, now: Time, account: &Account) -> Result<(), Refusal> {
+        let key = account.key;
+        let in_force = self.trust.check_in_force(now, account.issuer, account.algorithm);
+        in_force.map_err(|cause| cause.within(&format!("account {key}")))?;
+        if !account.is_valid(now) {
+            return Err(Refusal::new(format!("account {key} has expired, or is not yet valid")));
+        }
+        Ok(())
     }
 
     /// A valid account, and whether its operator requires signing keys.
-    fn valid(&self, now: Time, key: PublicKey) -> Option<(&Account, bool)> {
+    fn valid(&self, now: Time, key: PublicKey) -> Result<(&Account, bool), Refusal> {
         let provisional = self.provisional.as_ref().filter(|account| account.key == key);
-        let account = self.account(key).or(provisional).filter(|account| account.is_valid(now))?;
-        Some((account, self.trust.operator_of(account.issuer)?.is_strict()))
+        let Some(account) = self.account(key).or(provisional) else {
+            let state = if self.is_deleted(key) { "is deleted" } else { "is unknown" };
+            return Err(Refusal::new(format!("account {key} {state}")));
+        };
+        self.check_valid(now, account)?;
+        Ok((account, self.has_strict_operator(account)))
+    }
+
+    /// The cause for each operator that is not valid at this time.
+    pub fn operator_faults(&self, now: Time) -> impl Iterator<Item = Refusal> {
+        self.trust.operators.iter().filter_map(move |operator| operator.check_time(now).err())
     }
 
     fn open_to_users(&self, now: Time, key: PublicKey) -> Result<(&Account, bool), Dismissal> {
@@ -82,14 +106,8 @@ impl Registry {
                 format!("account {key} is not among resolver_pinned_accounts"),
             ));
         }
-        self.valid(now, key).ok_or_else(|| {
-            let state = match self.account(key) {
-                Some(_) => "has expired, or is not yet valid",
-                None if self.is_deleted(key) => "is deleted",
-                None => "is unknown",
-            };
-            Dismissal::new(Dismissal::ACCOUNT_EXPIRED, format!("account {key} {state}"))
-        })
+        self.valid(now, key)
+            .map_err(|cause| Dismissal { error: Some(Dismissal::ACCOUNT_EXPIRED), cause })
     }
 
     /// Decides about a login. The zone applies to the `times` of users that name none.
@@ -107,7 +125,7 @@ impl Registry {
             self.open_to_users(now, credential.account()).map_err(|dismissal| dismissal.cause)?;
         let pass = Pass::issue(now, local, applicant, credential, account);
         let pass = pass.map_err(|cause| cause.within("the user JWT"))?;
-        pass.review(now, account).map_err(|dismissal| dismissal.cause)?;
+        pass.review(now, account, self.trust.algorithms).map_err(|dismissal| dismissal.cause)?;
         Ok(pass)
     }
 
@@ -116,7 +134,7 @@ impl Registry {
     /// # Errors
     /// It may not stay.
     pub fn review(&self, now: Time, pass: &Pass) -> Result<Grant, Dismissal> {
-        pass.review(now, self.open_to_users(now, pass.account)?)
+        pass.review(now, self.open_to_users(now, pass.account)?, self.trust.algorithms)
     }
 
     /// The exports, imports and mappings of all valid accounts, by their keys, and the causes for which
@@ -124,25 +142,30 @@ impl Registry {
     pub fn subjects(&self, now: Time) -> (BTreeMap<String, AccountSubjects>, Vec<Refusal>) {
         let mut faults = Vec::new();
         let resolve = |account: &Account| {
-            let (name, find) = (account.key.to_string(), |key| self.valid(now, key));
-            let subjects = account
-                .subjects
-                .as_ref()
-                .map(|subjects| subjects.resolve(now, &name, find, &mut faults));
+            let name = account.key.to_string();
+            let find = |key| self.valid(now, key).ok();
+            let subjects = account.subjects.as_ref().map(|subjects| {
+                subjects.resolve(now, &name, find, self.trust.algorithms, &mut faults)
+            });
             let mut subjects = subjects.unwrap_or_default();
             subjects.has_callout = account.callout().is_some();
             (name, subjects)
         };
-        (self.accounts().filter(|account| account.is_valid(now)).map(resolve).collect(), faults)
+        (
+            self.accounts().filter(|account| self.is_valid(now, account)).map(resolve).collect(),
+            faults,
+        )
     }
 
-    /// The next time at which an account or an activation begins or ends.
+    /// The next time at which an operator, an account or an activation begins or ends.
     pub fn next_change(&self, now: Time) -> Option<Time> {
         let of_account = |account: &Account| {
             let of_imports =
                 account.subjects.as_ref().and_then(|subjects| subjects.next_change(now));
             account.validity.next_change(now).into_iter().chain(of_imports)
         };
-        self.accounts().flat_map(of_account).min()
+        let operators = self.trust.operators.iter();
+        let of_operators = operators.filter_map(|operator| operator.validity.next_change(now));
+        self.accounts().flat_map(of_account).chain(of_operators).min()
     }
 }

@@ -64,19 +64,38 @@ fn parse_time(text: &str) -> Option<civil::Time> {
     time.ok().filter(|_| has_form)
 }
 
+/// Checks the JSON types in `times`.
+pub(crate) fn check_window_types(fields: Fields<'_>) -> Result<(), Refusal> {
+    for window in fields.objects("times")? {
+        window.text("start")?;
+        window.text("end")?;
+    }
+    Ok(())
+}
+
+/// The zone in `times_location`, unless that is the server's own.
+pub(crate) fn stated_zone(user: Fields<'_>) -> Result<Option<Zone>, Refusal> {
+    match user.text("times_location")? {
+        "" | "Local" => Ok(None),
+        name => Zone::named(name)
+            .map(Some)
+            .ok_or_else(|| Refusal::quoting("times_location: found the unknown zone", name)),
+    }
+}
+
 /// Checks `times`. Returns the time until the last open window closes, if there are any windows.
 pub(crate) fn check_times(
     user: Fields<'_>,
     now: Time,
     local: &Zone,
 ) -> Result<Option<Duration>, Refusal> {
-    let Zone(zone) = match user.text("times_location")? {
-        "" | "Local" => local.clone(),
-        name => Zone::named(name)
-            .ok_or_else(|| Refusal::quoting("times_location: found the unknown zone", name))?,
-    };
+    let windows = user.objects("times")?;
+    if windows.is_empty() {
+        return Ok(None);
+    }
+    let Zone(zone) = stated_zone(user)?.unwrap_or_else(|| local.clone());
     let now = Timestamp::from_nanosecond(now.as_nanos().into()).unwrap_or(Timestamp::MAX);
-    let (windows, mut longest) = (user.objects("times")?, None);
+    let mut longest = None;
     for window in &windows {
         let time = |key| {
             let text = window.text(key)?;
@@ -86,8 +105,5 @@ pub(crate) fn check_times(
         let window = Window { start: time("start")?, end: time("end")? };
         longest = longest.max(window.remainder(now, &zone));
     }
-    match longest {
-        None if !windows.is_empty() => Err(Refusal::new("times: none includes the present")),
-        longest => Ok(longest),
-    }
+    longest.map(Some).ok_or_else(|| Refusal::new("times: none includes the present"))
 }

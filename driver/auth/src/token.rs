@@ -1,13 +1,13 @@
 //! The envelope of all claims: a JWT that an nkey has signed. Upstream: `decoder.go` and `claims.go`.
 
-use std::time::Duration;
-
 use jetwake::Time;
 
+use crate::algorithm::{Algorithm, is_post_quantum};
 use crate::encoding;
 use crate::json::{Document, Fields};
 use crate::key::{KeyKind, PublicKey, SigningKey};
 use crate::refusal::{Refusal, require};
+use crate::validity::Validity;
 
 /// Maximum bytes of a token, as in nats-server.
 pub(crate) const MAX_TOKEN: usize = 1 << 20;
@@ -27,109 +27,124 @@ impl SigningKey {
     }
 }
 
-/// Claims with a valid signature of their issuer. Whether that issuer is trusted is yet to be checked.
+/// The types of claims that a server reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ClaimType {
+    Operator,
+    Account,
+    User,
+    Activation,
+    /// The response of a callout service.
+    Response,
+    /// An operator's request, which needs no type and no version.
+    Generic,
+}
+
+impl ClaimType {
+    /// The kinds of keys that can issue such claims. The second kind is valid, but is never trusted.
+    const fn issuers(self) -> &'static [KeyKind] {
+        match self {
+            Self::Operator | Self::Generic => &[KeyKind::Operator],
+            Self::Account => &[KeyKind::Operator, KeyKind::Account],
+            Self::Activation => &[KeyKind::Account, KeyKind::Operator],
+            Self::User | Self::Response => &[KeyKind::Account],
+        }
+    }
+
+    /// Checks the type and the version that claims state.
+    fn check(self, found: &str, version: i64, algorithm: Algorithm) -> Result<(), Refusal> {
+        require(version <= VERSION, "its version is newer than 2")?;
+        let expected = match self {
+            Self::Operator => "operator",
+            Self::Account => "account",
+            Self::User => "user",
+            Self::Activation => "activation",
+            Self::Response => "authorization_response",
+            Self::Generic => return Ok(()),
+        };
+        if found != expected {
+            return Err(Refusal::quoting(&format!("expected the type {expected}, found"), found));
+        }
+        require(version >= 1, "it has no version")?;
+        require(version == VERSION || self != Self::Response, "version: expected 2")?;
+        require(
+            version == VERSION || algorithm == Algorithm::Legacy,
+            "alg: expected ed25519 in a JWT of version 1",
+        )
+    }
+}
+
+/// A well-formed JWT, whose signature is yet to be checked.
+pub(crate) struct Unverified<'a> {
+    token: Token,
+    signed: &'a [u8],
+    signature: Vec<u8>,
+}
+
+impl<'a> Unverified<'a> {
+    pub(crate) fn parse(jwt: &'a [u8], expected: ClaimType) -> Result<Self, Refusal> {
+        let [header, payload, signature] = split(jwt)?;
+        let algorithm = Algorithm::of_header(parse_part(header)?.fields())?;
+        let document = parse_part(payload)?;
+        let claims = document.fields();
+        let (found, version) = type_and_version(claims)?;
+        expected.check(found, version, algorithm)?;
+        let named = claims.text("iss")?;
+        let issuer = expected.issuers().iter().find_map(|kind| PublicKey::parse(*kind, named));
+        let issuer =
+            issuer.ok_or_else(|| Refusal::new("iss: expected the public key of the right kind"))?;
+        // Where these have no effect, nats-server still refuses a wrong type.
+        for key in ["jti", "name", "sub", "aud"] {
+            claims.text(key)?;
+        }
+        claims.object("nats")?.texts("tags")?;
+        let issued_at = claims.integer("iat")?;
+        let validity = Validity::read(claims)?;
+        let token = Token { document, algorithm, issuer, version, issued_at, validity };
+        if expected != ClaimType::Generic && version == 1 {
+            token.claims().texts("tags")?;
+            token.claims().text("issuer_account")?;
+        }
+        let signs_header = algorithm == Algorithm::Current || version == VERSION;
+        let signed = if signs_header { &jwt[..header.len() + 1 + payload.len()] } else { payload };
+        Ok(Self { token, signed, signature: decode_part(signature)? })
+    }
+
+    /// What the JWT states. Anyone may have written it.
+    pub(crate) const fn stated(&self) -> &Token {
+        &self.token
+    }
+}
+
+/// The claims of a JWT, with a valid signature of their issuer unless an [`Unverified`] lends them. Whether that
+/// issuer is trusted is yet to be checked.
 pub(crate) struct Token {
     document: Document,
+    pub(crate) algorithm: Algorithm,
     pub(crate) issuer: PublicKey,
     pub(crate) version: i64,
     pub(crate) issued_at: i64,
     pub(crate) validity: Validity,
 }
 
-/// The `nbf` and `exp` of claims, in seconds. Zero is no limit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Validity {
-    not_before: i64,
-    expires: i64,
-}
-
-impl Validity {
-    /// The rule for accounts and activations, which end at the start of their last second.
-    pub(crate) fn includes(self, now: Time) -> bool {
-        self.has_begun(now) && (self.expires == 0 || unix_seconds(now) < self.expires)
-    }
-
-    pub(crate) fn has_begun(self, now: Time) -> bool {
-        self.not_before <= unix_seconds(now)
-    }
-
-    /// In the claims of an operator and in its requests, a negative `exp` is no limit.
-    pub(crate) fn without_negative_expiry(self) -> Self {
-        Self { expires: self.expires.max(0), ..self }
-    }
-
-    /// The next time at which [`includes`](Self::includes) may change.
-    pub(crate) fn next_change(self, now: Time) -> Option<Time> {
-        let later =
-            [self.not_before, self.expires].into_iter().filter(|at| *at > unix_seconds(now));
-        let nanos = u64::try_from(later.min()?).ok()?.checked_mul(1_000_000_000)?;
-        Some(Time::ZERO + Duration::from_nanos(nanos))
-    }
-}
-
 impl Token {
-    /// Reads claims of the type `expected`, or of any if that is empty. A key of the kind `signer` must
-    /// have issued them.
-    pub(crate) fn decode(token: &[u8], expected: &str, signer: KeyKind) -> Result<Self, Refusal> {
-        require(token.len() <= MAX_TOKEN, "it is larger than 1 MiB")?;
-        let parts: Vec<_> = token.splitn(4, |byte| *byte == b'.').collect();
-        let [header, payload, signature] = parts[..] else {
-            return Err(Refusal::new("expected a JWT, which has three parts"));
-        };
-        check_header(Document::parse(&decode_part(header)?)?.fields())?;
-        let document = Document::parse(&decode_part(payload)?)?;
-        let (claims, nats) = (document.fields(), document.fields().object("nats")?);
-        let (found, version) = type_and_version(claims)?;
-        if found != expected && !expected.is_empty() {
-            return Err(Refusal::quoting(&format!("expected the type {expected}, found"), found));
-        }
-        require(version <= VERSION, "its version is newer than 2")?;
-        // Version 1 does not sign the header.
-        let signed = if version < 2 { payload } else { &token[..header.len() + 1 + payload.len()] };
-        let issuer = PublicKey::parse(signer, claims.text("iss")?)
-            .ok_or_else(|| Refusal::new("iss: expected the public key of the right kind"))?;
-        require(issuer.has_signed(signed, &decode_part(signature)?), "its signature is invalid")?;
-        // Where these have no effect, nats-server still refuses a wrong type.
-        for key in ["jti", "name", "sub", "aud"] {
-            claims.text(key)?;
-        }
-        nats.texts("tags")?;
-        let issued_at = claims.integer("iat")?;
-        let validity =
-            Validity { not_before: claims.integer("nbf")?, expires: claims.integer("exp")? };
-        Ok(Self { document, issuer, version, issued_at, validity })
-    }
-
-    /// Whether a text is a JWT that states this type. Nothing else is checked, not even its signature.
-    pub(crate) fn states_type(token: &str, expected: &str) -> bool {
-        let read = || -> Result<bool, Refusal> {
-            require(token.len() <= MAX_TOKEN, "it is larger than 1 MiB")?;
-            let payload = token.split('.').nth(1).unwrap_or_default();
-            let document = Document::parse(&decode_part(payload.as_bytes())?)?;
-            Ok(type_and_version(document.fields())?.0 == expected)
-        };
-        read().unwrap_or(false)
-    }
-
-    /// The `iat` that a JWT states. Nothing else is checked, not even its signature.
-    pub(crate) fn stated_issue(token: &str) -> Result<i64, Refusal> {
-        let payload = token.split('.').nth(1).unwrap_or_default();
-        Document::parse(&decode_part(payload.as_bytes())?)?.fields().integer("iat")
-    }
-
-    /// Like [`decode`](Self::decode), for the claims that have a version.
-    pub(crate) fn decode_versioned(
-        token: &str,
-        expected: &str,
-        signer: KeyKind,
-    ) -> Result<Self, Refusal> {
-        let token = Self::decode(token.as_bytes(), expected, signer)?;
-        require(token.version >= 1, "it has no version")?;
+    pub(crate) fn decode(jwt: impl AsRef<[u8]>, expected: ClaimType) -> Result<Self, Refusal> {
+        let Unverified { token, signed, signature } = Unverified::parse(jwt.as_ref(), expected)?;
+        require(token.issuer.has_signed(signed, &signature), "its signature is invalid")?;
         Ok(token)
     }
 
     pub(crate) const fn claims(&self) -> Fields<'_> {
         self.document.fields()
+    }
+
+    pub(crate) fn claim_type(&self) -> Result<&str, Refusal> {
+        Ok(type_and_version(self.claims())?.0)
+    }
+
+    /// The object `nats` for the fields that version 2 has added, which version 1 ignores.
+    pub(crate) fn added_fields(&self) -> Result<Fields<'_>, Refusal> {
+        if self.version == 1 { Ok(Fields::NONE) } else { self.claims().object("nats") }
     }
 
     /// The object with `tags` and `issuer_account`, which version 2 has moved into `nats`.
@@ -148,14 +163,18 @@ impl Token {
         text.map(|text| PublicKey::of_field("issuer_account", KeyKind::Account, text)).transpose()
     }
 
-    /// Checks `nbf` and `exp`. Returns the time until the claims expire, if they do.
-    pub(crate) fn check_validity(&self, now: Time) -> Result<Option<Duration>, Refusal> {
-        let (Validity { not_before, expires }, now) = (self.validity, unix_seconds(now));
-        require(expires <= 0 || now <= expires, "it has expired")?;
-        require(not_before <= now, "it is not yet valid")?;
-        let seconds = expires.saturating_sub(now).try_into().unwrap_or(0);
-        Ok((expires != 0).then_some(Duration::from_secs(seconds)))
+    /// Checks `public_key`, which may differ from the subject only for post-quantum keys.
+    pub(crate) fn check_public_key(&self) -> Result<(), Refusal> {
+        let key = self.added_fields()?.text("public_key")?;
+        let is_subject = key == self.claims().text("sub")?;
+        require(key.is_empty() || is_subject, "public_key: expected the key in sub, or none")
     }
+}
+
+/// Whether a text is a JWT whose header names a post-quantum algorithm.
+pub(crate) fn has_post_quantum_header(jwt: &str) -> bool {
+    let header = split(jwt.as_bytes()).and_then(|[header, ..]| parse_part(header));
+    header.is_ok_and(|header| is_post_quantum(header.fields()))
 }
 
 fn type_and_version(claims: Fields<'_>) -> Result<(&str, i64), Refusal> {
@@ -168,16 +187,15 @@ fn type_and_version(claims: Fields<'_>) -> Result<(&str, i64), Refusal> {
     })
 }
 
-fn check_header(header: Fields<'_>) -> Result<(), Refusal> {
-    require(header.text("typ")?.eq_ignore_ascii_case("JWT"), "typ: expected JWT")?;
-    let algorithm = header.text("alg")?;
-    match &*algorithm.to_ascii_lowercase() {
-        "ed25519" | "ed25519-nkey" => Ok(()),
-        other if other.starts_with("ml-dsa") => Err(Refusal::new(
-            "alg: post-quantum keys are not supported: create a new operator with `nsc add operator --alg ed25519`",
-        )),
-        _ => Err(Refusal::quoting("alg: expected ed25519-nkey, found", algorithm)),
-    }
+/// The header, the claims and the signature.
+fn split(jwt: &[u8]) -> Result<[&[u8]; 3], Refusal> {
+    require(jwt.len() <= MAX_TOKEN, "it is larger than 1 MiB")?;
+    let parts: Vec<_> = jwt.splitn(4, |byte| *byte == b'.').collect();
+    parts.try_into().map_err(|_| Refusal::new("expected a JWT, which has three parts"))
+}
+
+fn parse_part(part: &[u8]) -> Result<Document, Refusal> {
+    Document::parse(&decode_part(part)?)
 }
 
 fn decode_part(part: &[u8]) -> Result<Vec<u8>, Refusal> {

@@ -7,12 +7,12 @@ use jetwake_router::{Labels, Permissions};
 
 use crate::applicant::Applicant;
 use crate::json::Fields;
-use crate::key::KeyKind;
-use crate::networks::check_source;
+use crate::key::{KeyKind, PublicKey};
+use crate::networks::{check_source, sources, validate_sources};
 use crate::permissions::Stated;
 use crate::refusal::{Refusal, require};
-use crate::times::{Zone, check_times};
-use crate::token::Token;
+use crate::times::{Zone, check_times, check_window_types, stated_zone};
+use crate::token::{ClaimType, Token, Unverified};
 
 pub(crate) const NO_LIMIT: i64 = -1;
 
@@ -63,6 +63,33 @@ impl<'a> Terms<'a> {
         Self { fields, origin: Origin::Scope }
     }
 
+    fn of_user(token: &'a Token) -> Result<Self, Refusal> {
+        let origin = if token.version == 1 { Origin::OldUser } else { Origin::User };
+        Ok(Self { fields: token.claims().object("nats")?, origin })
+    }
+
+    /// The object for the fields that version 2 has added.
+    fn added_fields(self) -> Fields<'a> {
+        if self.origin == Origin::OldUser { Fields::NONE } else { self.fields }
+    }
+
+    /// Checks the JSON type of each field, as nats-server does even for those without an effect.
+    pub(crate) fn check_types(self) -> Result<(), Refusal> {
+        Stated::read(self.fields)?;
+        sources(self.fields)?;
+        check_window_types(self.fields)?;
+        self.fields.text("times_location")?;
+        for key in ["subs", "data", "payload"] {
+            self.fields.integer(key)?;
+        }
+        if self.origin == Origin::OldUser {
+            self.fields.integer("max")?;
+        }
+        self.is_bearer()?;
+        self.added_fields().boolean("proxy_required")?;
+        self.added_fields().texts("allowed_connection_types").map(drop)
+    }
+
     /// Checks the conditions on a client. Returns the time until its `times` end, if it has any.
     pub(crate) fn check(
         self,
@@ -72,18 +99,9 @@ impl<'a> Terms<'a> {
     ) -> Result<Option<Duration>, Refusal> {
         let until_closing = check_times(self.fields, now, local)?;
         check_source(self.fields, applicant.host)?;
-        // These may have no effect, but nats-server refuses a wrong type.
-        self.is_bearer()?;
-        self.fields.integer("data")?;
-        if self.origin == Origin::OldUser {
-            self.fields.integer("max")?;
-        } else {
-            require(
-                !self.fields.boolean("proxy_required")?,
-                "proxy_required: no proxy is trusted",
-            )?;
-            check_connection_type(self.fields, applicant)?;
-        }
+        let added = self.added_fields();
+        require(!added.boolean("proxy_required")?, "proxy_required: no proxy is trusted")?;
+        check_connection_type(added, applicant)?;
         Ok(until_closing)
     }
 
@@ -93,9 +111,13 @@ impl<'a> Terms<'a> {
     }
 
     /// An absent limit is zero only in a user of version 2.
-    pub(crate) fn limit(self, key: &str) -> Result<usize, Refusal> {
+    fn number(self, key: &str) -> Result<i64, Refusal> {
         let is_unset = self.origin != Origin::User && !self.fields.has(key);
-        Ok(limit(if is_unset { NO_LIMIT } else { self.fields.integer(key)? }))
+        if is_unset { Ok(NO_LIMIT) } else { self.fields.integer(key) }
+    }
+
+    pub(crate) fn limit(self, key: &str) -> Result<usize, Refusal> {
+        self.number(key).map(limit)
     }
 
     /// Whether nothing is set, as a scoped signing key requires of its users.
@@ -104,14 +126,13 @@ impl<'a> Terms<'a> {
         let (publish, subscribe) = (fields.object("pub")?, fields.object("sub")?);
         let has_rules =
             [publish, subscribe].iter().any(|rules| rules.has("allow") || rules.has("deny"));
-        let has_lists =
-            ["resp", "src", "times", "allowed_connection_types"].iter().any(|key| fields.has(key));
-        let numbers =
-            [fields.integer("subs")?, fields.integer("data")?, fields.integer("payload")?];
-        let has_flags = self.is_bearer()? || fields.boolean("proxy_required")?;
-        Ok(self.origin == Origin::User
-            && !(has_rules || has_lists || has_flags)
-            && numbers == [0; 3]
+        let added = self.added_fields();
+        let has_lists = ["resp", "src", "times"].iter().any(|key| fields.has(key))
+            || added.has("allowed_connection_types");
+        let limits = [self.number("subs")?, self.number("data")?, self.number("payload")?];
+        let has_flags = self.is_bearer()? || added.boolean("proxy_required")?;
+        Ok(!(has_rules || has_lists || has_flags)
+            && limits == [0; 3]
             && fields.text("times_location")?.is_empty())
     }
 }
@@ -120,13 +141,29 @@ impl<'a> Terms<'a> {
 pub(crate) struct UserClaims(pub(crate) Token);
 
 impl UserClaims {
-    pub(crate) fn decode(token: &str) -> Result<Self, Refusal> {
-        let token = Token::decode_versioned(token, "user", KeyKind::Account)?;
-        token.tags()?;
+    /// Reads a user's JWT, and checks all that depends neither on the client, nor on the time, nor on its account.
+    pub(crate) fn decode(jwt: &str) -> Result<Self, Refusal> {
+        let token = Token::decode(jwt, ClaimType::User)?;
+        check_form(&token)?;
+        // A bearer token needs no subject.
+        let subject = token.claims().text("sub")?;
+        if !subject.is_empty() {
+            PublicKey::of_field("sub", KeyKind::User, subject)?;
+        }
+        let fields = token.claims().object("nats")?;
+        Stated::read(fields)?.checked()?;
+        validate_sources(fields)?;
+        stated_zone(fields)?;
         Ok(Self(token))
     }
 
-    /// The user's public key.
+    /// Whether a text has the form of a user's JWT. Its signature and its values are not checked.
+    pub(crate) fn has_form(jwt: &str) -> bool {
+        let parsed = Unverified::parse(jwt.as_bytes(), ClaimType::User);
+        parsed.is_ok_and(|parsed| check_form(parsed.stated()).is_ok())
+    }
+
+    /// The user's public key, or empty.
     pub(crate) fn subject(&self) -> Result<&str, Refusal> {
         self.0.claims().text("sub")
     }
@@ -136,8 +173,7 @@ impl UserClaims {
     }
 
     pub(crate) fn terms(&self) -> Result<Terms<'_>, Refusal> {
-        let origin = if self.0.version == 1 { Origin::OldUser } else { Origin::User };
-        Ok(Terms { fields: self.0.claims().object("nats")?, origin })
+        Terms::of_user(&self.0)
     }
 
     /// Checks the claims' own time, and these terms. Returns the time until the connection must end.
@@ -148,7 +184,7 @@ impl UserClaims {
         local: &Zone,
         applicant: &Applicant,
     ) -> Result<Option<Duration>, Refusal> {
-        let until_expiry = self.0.check_validity(now)?;
+        let until_expiry = self.0.validity.remainder(now)?;
         Ok(until_expiry.into_iter().chain(terms.check(now, local, applicant)?).min())
     }
 
@@ -164,13 +200,22 @@ impl UserClaims {
             lifetime: self.lifetime(terms, now, local, applicant)?,
             name: self.name()?.into(),
             account: self.0.claims().text("aud")?.into(),
-            permissions: Stated::read(terms.fields)?.checked()?.build().unwrap_or_default(),
+            permissions: Stated::read(terms.fields)?.build().unwrap_or_default(),
             max_subscriptions: terms.limit("subs")?,
             max_payload: terms.limit("payload")?,
             labels: None,
             is_auth_user: false,
         })
     }
+}
+
+/// The checks by which nats-server recognises a user's JWT. Upstream: `ParseUnverified`.
+fn check_form(token: &Token) -> Result<(), Refusal> {
+    let has_own_layout = token.version > 1 || !token.claims().text("type")?.is_empty();
+    require(has_own_layout, "type: expected it beside `nats` in a JWT of version 1")?;
+    token.added_fields()?.text("issuer_account")?;
+    token.check_public_key()?;
+    Terms::of_user(token)?.check_types()
 }
 
 fn check_connection_type(user: Fields<'_>, applicant: &Applicant) -> Result<(), Refusal> {

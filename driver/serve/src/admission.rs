@@ -107,9 +107,11 @@ impl Admission {
         let claimed_name = applicant.claimed_name().to_owned();
         let Answer { callout, applicant, user_key, payload } =
             services.ask(shared, &terms.settings, applicant).await?;
-        let verdict =
-            aside::compute(move || callout.judge(wall_clock(), &applicant, user_key, &payload))
-                .await?;
+        let algorithms = terms.algorithms;
+        let verdict = aside::compute(move || {
+            callout.judge(wall_clock(), algorithms, &applicant, user_key, &payload)
+        })
+        .await?;
         let mut grant = verdict
             .map_err(|refusal| Failure::from(refusal).of_callout(&terms.settings.account))?;
         let account = grant.account.clone();

@@ -18,6 +18,7 @@ mod websocket;
 
 use std::path::{Path, PathBuf};
 
+use jetwake_auth::AllowedAlgorithms;
 use jetwake_tokio::settings::resolve_path;
 
 use self::values::{Block, Reading, Setting};
@@ -62,6 +63,7 @@ impl Config {
             addresses,
             limits,
             process,
+            algorithms,
             users::read,
             tls::read,
             websocket::read,
@@ -98,16 +100,14 @@ fn node(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
             flag.warn("has no effect in jetwake");
         }
     }
-    top.get("allowed_algorithms", check_algorithms).map(drop)
+    Ok(())
 }
 
-/// Accepts a list of signature algorithms that has the only one which jetwake knows.
-fn check_algorithms(setting: &Setting<'_>) -> Result<()> {
-    let is_known = |name: &String| ["ed25519", "ed25519-nkey"].contains(&&*name.to_lowercase());
-    match tls::texts(setting)?.iter().any(is_known) {
-        true => Ok(()),
-        false => Err(setting.error("expected ed25519 among them: jetwake supports no other")),
-    }
+/// Reads `allowed_algorithms`, before the operators to which it applies.
+fn algorithms(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
+    top.set("allowed_algorithms", &mut config.algorithms, |list| {
+        AllowedAlgorithms::from_names(&tls::texts(list)?).map_err(|why| list.error(why))
+    })
 }
 
 fn path(setting: &Setting<'_>) -> Result<PathBuf> {

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use jetwake::options::AccountOptions;
-use jetwake_auth::{CalloutSettings, KeyKind, PublicKey};
+use jetwake_auth::{AllowedAlgorithms, CalloutSettings, KeyKind, PublicKey};
 use jetwake_router::{AccountSubjects, Limits, Role};
 use jetwake_tokio::disk::{KeySources, owner};
 use jetwake_tokio::memory_budget::MemoryBudget;
@@ -37,6 +37,8 @@ const MAX_PAYLOAD: usize = i32::MAX as usize;
 const MAX_ROUTED_PAYLOAD: usize = 64 << 20;
 /// The largest message that a stream takes. With its subject and framing, it fits a peer's 64 MiB.
 const MAX_STORED_PAYLOAD: usize = (64 << 20) - (128 << 10);
+/// The default `max_connect_line` of a server whose clients may send tokens.
+const LONG_CONNECT_LINE: usize = 64 * 1024;
 /// The highest `max_control_line`.
 const MAX_CONTROL_LINE: usize = 1 << 20;
 /// The name of the global account.
@@ -141,6 +143,7 @@ pub struct Config {
     pub(crate) client_limits: BTreeMap<String, access::ClientLimits>,
     /// The service to which a file delegates logins, if any.
     pub(crate) auth_callout: Option<CalloutSettings>,
+    pub(crate) algorithms: AllowedAlgorithms,
     /// Whether a file has set `authorization.timeout`.
     pub(crate) has_auth_timeout: bool,
     /// The operators of a file, whose JWTs then define all accounts and users.
@@ -215,6 +218,7 @@ impl Config {
             system_account: None,
             client_limits: BTreeMap::new(),
             auth_callout: None,
+            algorithms: AllowedAlgorithms::default(),
             has_auth_timeout: false,
             operator: None,
             users_listed: None,
@@ -338,6 +342,15 @@ impl Config {
         self.limits.max_payload.min(most)
     }
 
+    /// The `max_connect_line` in effect, if `CONNECT` has a limit of its own. Upstream: `setBaselineOptions`.
+    pub(crate) fn max_connect_line(&self) -> Option<usize> {
+        let expects_tokens = self.has_unlisted_users() || self.algorithms.names_post_quantum();
+        // A lowered `max_control_line` also applies to `CONNECT`.
+        let raisable = Limits::default().max_control_line..LONG_CONNECT_LINE;
+        let is_raised = expects_tokens && raisable.contains(&self.limits.max_control_line);
+        self.limits.max_connect_line.or(is_raised.then_some(LONG_CONNECT_LINE))
+    }
+
     /// The names of the accounts with JetStream, and of those without.
     pub(crate) fn account_names(&self) -> (Vec<String>, Vec<String>) {
         // The clients of a server without JetStream use that of the others.
@@ -374,6 +387,7 @@ impl Config {
         crate::login::Gate::new(self)?;
         self.node_config()?;
         if let Some(mode) = &self.operator {
+            self.check_operators(None)?;
             crate::operator::Books::read(mode)?;
         }
         if self.is_clustered() {

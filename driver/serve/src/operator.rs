@@ -79,6 +79,7 @@ impl Authority {
     /// Reads and completes the resolver's directory, if the configuration has an operator.
     pub(crate) fn open(config: &Config) -> Result<Option<Arc<Self>>, ServeError> {
         let Some(mode) = &config.operator else { return Ok(None) };
+        config.check_operators(None)?;
         let books = Books::open(mode)?;
         books.warn_of_streams_without_account(config.accounts.keys());
         let standing = Standing {

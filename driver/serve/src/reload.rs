@@ -51,6 +51,7 @@ pub(crate) fn describe(
     identity.tls_verify = config.tls.as_ref().is_some_and(|tls| tls.verifies());
     let mut limits = config.limits.clone();
     limits.max_payload = config.max_payload();
+    limits.max_connect_line = config.max_connect_line();
     limits.route_silence = config.route_silence();
     limits.auth_timeout += config.tls.as_ref().map_or(Duration::ZERO, |tls| tls.delay());
     limits.max_connections = limits.max_connections.min(most_connections());

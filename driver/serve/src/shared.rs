@@ -157,11 +157,8 @@ impl Shared {
         else {
             return true;
         };
-        authority
-            .standing()
-            .registry
-            .account(key)
-            .is_some_and(|claims| claims.is_valid(wall_clock()))
+        let registry = &authority.standing().registry;
+        registry.account(key).is_some_and(|claims| registry.is_valid(wall_clock(), claims))
     }
 
     /// The user of a connection to a hub, unless its account is not valid.

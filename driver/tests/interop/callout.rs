@@ -195,6 +195,24 @@ fn each_claim_of_an_encrypted_response_has_the_same_effect_as_on_nats_server() {
 }
 
 #[test]
+fn the_same_algorithms_and_lengths_of_logins_are_admitted_as_by_nats_server() {
+    if server_program().is_none() {
+        return;
+    }
+    let mut rigs = Rig::pair(false, "allowed_algorithms: [\"ed25519-nkey\"]", "");
+    let mut is_admitted = |fields: Value, changes: &[Change]| {
+        let outcome =
+            compare(&mut rigs, &fields, changes).unwrap_or_else(|found| panic!("{found}"));
+        outcome.contains(PROBES[0])
+    };
+    for header in ["user_header.alg", "response_header.alg"] {
+        assert!(!is_admitted(json!({}), &[Change::new(header, "ed25519")]));
+    }
+    // The other fields of `CONNECT` have less than 100 bytes.
+    assert!(is_admitted(json!({ "auth_token": "t".repeat(64 * 1024 - 100) }), &[]));
+}
+
+#[test]
 fn connections_end_with_the_same_errors_as_on_nats_server() {
     if server_program().is_none() {
         return;

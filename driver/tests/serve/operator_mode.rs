@@ -97,7 +97,7 @@ async fn each_refusal_has_its_cause_in_the_log() {
         assert_eq!(user.apply(&servers.address(0)).await.1, REFUSED, "{cause}");
         servers.logs(0, cause).await;
     }
-    let (_, response) = with_jwt("e".repeat(5000)).apply(&servers.address(0)).await;
+    let (_, response) = with_jwt("e".repeat(64 * 1024)).apply(&servers.address(0)).await;
     assert_eq!(response, "-ERR 'maximum control line exceeded'");
     assert_eq!(Raw::connect(&servers.address(0), "", "PING|").await.line().await, REFUSED);
     assert!(!servers.log(0).contains(&valid.jwt));

@@ -7,7 +7,11 @@ var admittedAccounts = []string{
 	`account_signing.v1=true & account_scope= & account.nats.default_permissions.pub.deny=["a.x"]`,
 	`account.nats.unknown=[]`, `account.nats.signing_keys=["<A:account-signer>","<A:account-signer>"]`,
 	`account.nats.strict_signing_key_usage=true & SIGNED`, `account.nats.strict_signing_key_usage=true & SCOPED`,
+	`account.nats.public_key="<A:account>"`, `account_signing.v1=true & account_scope= & account.nats.public_key="other"`,
+	`account_header.alg="ed25519"`, `account.nats.signing_keys=["<A:account>","<A:account-signer>"]`,
+	`account_scope.key="<A:account>" & template.pub.deny=["a.x"]`, `template.times=[null]`,
 	// Revocations.
+	`account.nats.revocations.<U:zero>=<now+0>`,
 	`account.nats.revocations.<U:user>=<now-1001>`, `account.nats.revocations.*=<now-1001>`,
 	`account.nats.revocations.<U:stranger>=<now+0>`, `account.nats.revocations.nobody=<now+0>`, `account.nats.revocations={}`,
 	`SIGNED & account.nats.revocations.<A:account-signer>=<now+0>`,
@@ -39,6 +43,12 @@ var admittedAccounts = []string{
 	`account.nats.trace={"dest":"trace","sampling":100}`, `account.nats.cluster_traffic="owner"`,
 	`account.nats.description="<text*8192>"`, `account.nats.info_url="https://example.invalid/about"`,
 	`account.nats.authorization={"xkey":"<X:service>"}`,
+	`account.nats.imports=[{"subject":"l","to":"e.x","type":"service","account":"<A:other>"},{"subject":"l","to":"e.y","type":"service","account":"<A:other>"}]`,
+	`account.nats.imports=[{"subject":"e.*","local_subject":"l.$-1","type":"stream","account":"<A:other>"}]`,
+	`account.nats.info_url="https://u:p@example.invalid:99999/a b?%#%41"`, `account.nats.info_url="https://[::1]:80"`,
+	`account.nats.info_url="https://[fe80::1%25eth0]"`, `account.nats.info_url="git+ssh://example.invalid:"`,
+	`account.nats.info_url="db://a:1,b:2/c"`, `account.nats.info_url="https://b%C3%BCcher.invalid"`,
+	`account.nats.info_url="https://:secret@example.invalid"`,
 }
 
 // Changes to an account that its user's login fails with.
@@ -47,6 +57,13 @@ var refusedAccounts = []string{
 	`account_signing.bare=true`, `account_signing.instead="a.b.c"`, `account.sub="<A:stranger>"`, `account.sub="acme"`,
 	`account.exp=<now-60>`, `account.nbf=<now+3600>`, `account.nats.type="user"`, `account.nats.type="operator"`,
 	`account.nats.version=3`, `account.nats.version=`, `account_signing.v1=true`,
+	`account_header.crit=["a"]`, `account_header.b64=false`, `account_signing.v1=true & account_scope= & account_header.alg="ed25519-nkey"`,
+	`account.nats.public_key="<A:stranger>"`, `account.nats.public_key="other"`,
+	// Keys of small order.
+	`account.sub="<A:identity>" & user.iss="<A:identity>"`, `account_scope.key="<A:zero>"`,
+	`account.nats.signing_keys=["<A:identity>"] & user.iss="<A:identity>" & user.nats.issuer_account="<A:account>"`,
+	`account.nats.authorization={"auth_users":["<U:user>","<U:zero>"]}`,
+	`account.nats.authorization={"auth_users":["<U:user>"],"allowed_accounts":["<A:zero>"]}`,
 	// Revocations.
 	`account.nats.revocations.<U:user>=<now-1000>`, `account.nats.revocations.<U:user>=<now-999>`,
 	`account.nats.revocations.*=<now-1000>`, `account.nats.revocations.*=<now+3600>`,
@@ -67,6 +84,8 @@ var invalidAccounts = []string{
 	`account.nats.signing_keys=["<A:account-signer>",1,null]`, `account.nats.signing_keys=["<A:account-scoped>"]`,
 	`account.nats.strict_signing_key_usage=true`, `account.nats.strict_signing_key_usage=true & account.nats.signing_keys= & account_scope=`,
 	`account.nats.default_permissions=[]`, `account.nats.authorization=[]`, `account.nats.trace=1`, `account.nats.description=1`,
+	`account.nats.public_key=1`, `account_signing.v1=true & account_scope= & account.issuer_account=1`,
+	`template.src=1`, `template.times=[{"start":1}]`, `template.times_location=1`, `account_scope.kind= & account_scope.KIND="user_scope"`,
 	// Exports.
 	`account.nats.exports=[null]`, `account.nats.exports=[{"subject":"e"}]`, `account.nats.exports=[{"subject":"e","type":"queue"}]`,
 	`account.nats.exports=[{"type":"stream"}]`, `account.nats.exports=[{"subject":"e x","type":"stream"}]`,
@@ -103,6 +122,8 @@ var invalidAccounts = []string{
 	`account.nats.imports=[{"subject":"e.*","type":"stream","account":"<A:other>","local_subject":"l.$2"}]`,
 	`account.nats.imports=[{"subject":"e","type":"stream","account":"<A:other>","local_subject":"l x"}]`,
 	`account.nats.imports=[{"subject":"e.*","type":"service","account":"<A:other>"},{"subject":"e.x","type":"service","account":"<A:other>"}]`,
+	`account.nats.imports=[{"subject":"l.x","to":"e","type":"service","account":"<A:other>"},{"subject":"l.y","to":"e","type":"service","account":"<A:other>"}]`,
+	`account.nats.imports=[{"subject":"e","local_subject":"l.$-1","type":"stream","account":"<A:other>"}]`,
 	`account.nats.limits.imports=0 & account.nats.imports=[{"subject":"e","type":"stream","account":"<A:other>"}]`,
 	// Mappings.
 	`account.nats.mappings={"m x":[{"subject":"n"}]}`, `account.nats.mappings={"m":[{"subject":""}]}`,
@@ -123,4 +144,10 @@ var invalidAccounts = []string{
 	`account.nats.trace={}`, `account.nats.trace={"dest":"trace.*"}`, `account.nats.trace={"dest":"trace","sampling":101}`,
 	`account.nats.cluster_traffic="other"`, `account.nats.description="<text*8193>"`, `account.nats.info_url="example.invalid"`,
 	`account.nats.info_url="https://"`, `account.nats.info_url="https://example.invalid/<text*8192>"`,
+	`account.nats.info_url="https://u@"`, `account.nats.info_url="https://example.invalid:port"`,
+	`account.nats.info_url="https://example.invalid:1:2"`, `account.nats.info_url="https://example.invalid/%"`,
+	`account.nats.info_url="https://example.invalid/#%zz"`, `account.nats.info_url="https://example.invalid/\t"`,
+	`account.nats.info_url="https://a{b"`, `account.nats.info_url="https://%41.invalid"`,
+	`account.nats.info_url="https://[::1"`, `account.nats.info_url="https://[127.0.0.1]"`,
+	`account.nats.info_url="https://a^b@example.invalid"`, `account.nats.info_url="a_b://example.invalid"`,
 }

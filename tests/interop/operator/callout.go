@@ -18,6 +18,11 @@ func calloutCases() (cases []testCase) {
 	}
 	add(true, admittedCallouts)
 	add(false, refusedCallouts)
+	for _, changes := range []string{`SIGNED`, `response_header.alg="ed25519"`, `user_header.alg="ed25519"`} {
+		cases = append(cases, testCase{"algorithm", "callout with " + changes, currentAlgorithm, func(t *trial) {
+			t.require(t.tryCallout(changes), changes == `SIGNED`, "the user is admitted")
+		}})
+	}
 	// Under a strict operator, the account's own key does not sign the response either.
 	bySigningKeys := strings.Join([]string{`login.iss="<O:signer>"`, `target.iss="<O:signer>"`, `SIGNED`,
 		issuedBy("sentinel", "login-signer", "login"), `response.iss=`}, and)

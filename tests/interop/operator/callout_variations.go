@@ -17,6 +17,7 @@ var admittedCallouts = []string{
 	// The signer of the response.
 	`response.iss="<A:login-signer>" & response.nats.issuer_account="<A:login>"`, `response.iss="<A:login-signer>"`,
 	`response.exp=<now+3600>`, `SEALED`, `SEALED & send.plain=true`,
+	`response_header.alg="ed25519"`, `response_header.ALG="none"`, `connect.name="<text*60000>"`,
 	// The sentinel.
 	`sentinel.nats.bearer_token=true & connect.sig=null`, `sentinel.nats.subs=2 & sentinel.nats.payload=64`,
 	`sentinel.iss="<A:login-signer>" & sentinel.nats.issuer_account="<A:login>"`,
@@ -49,7 +50,11 @@ var refusedCallouts = []string{
 	`response.exp=<now-60>`, `response.nats.error="no" & response.nats.jwt=""`, `response.nats.error="no"`, `response.nats.jwt=""`,
 	`response_signing.instead=""`, `SEALED & send.sealed_by_stranger=true`, `SEALED & send.plain=true & response.iss="<A:stranger>"`,
 	`SEALED & response.iss="<A:stranger>"`, `response.iss="<A:login-scoped>" & response.nats.issuer_account="<A:login>"`,
+	`response_header.crit=["a"]`, `response_header.b64=false`, `response_signing.v1=true`, `response.nats.version=`,
+	`response.nats.version= & response_signing.bare=true`, `response.nats.version=1 & response_header.alg="ed25519" & response_signing.bare=true`,
+	`response.nbf=<now+3600>`, `response.nats.issuer_account="<A:zero>"`,
 	// The user.
+	`user_header.crit=["a"]`, `user.nats.public_key="<U:stranger>"`, `user_signing.v1=true & user_header.alg="ed25519-nkey"`,
 	`user.sub="<U:sentinel>"`, `user.exp=<now-60>`, `user.nbf=<now+3600>`, `user.nats.src=["192.0.2.0/24"]`, `user.nats.proxy_required=true`,
 	`user.nats.times=[{"start":"<clock+2h>","end":"<clock+3h>"}]`, `user.nats.allowed_connection_types=["MQTT"]`, `user.nats.pub.allow=["a..x"]`,
 	// Scopes.

@@ -13,15 +13,22 @@ import (
 //	nonce.by        the public key that signs in place of the user
 //	nonce.text      what to sign in place of the nonce
 //	nonce.padded    use the standard alphabet of base64, with padding
+//	nonce.suffix    text to append to the signature
+//
+// The part line has in line.length the bytes to which the connection's name fills the arguments.
 func (t *trial) connect(name string, d *document, part string) *client {
-	c := dial(name, t.server.address)
+	return t.connectTo(t.server.address, name, d, part)
+}
+
+func (t *trial) connectTo(address, name string, d *document, part string) *client {
+	c := dial(name, address)
 	t.clients = append(t.clients, c)
 	nonce, isReplaced := d.get("nonce.text").(string)
 	if !isReplaced {
 		nonce = c.info.Nonce
 	}
 	signature := d.signer("nonce.by", part+".sub").sign(nonce)
-	fields := object{"verbose": false, "protocol": 1, "headers": true, "echo": false, "jwt": d.token(part), "sig": encode(signature)}
+	fields := object{"verbose": false, "protocol": 1, "headers": true, "echo": false, "jwt": d.token(part), "sig": encode(signature) + d.text("nonce.suffix")}
 	if d.get("nonce.padded") != nil {
 		fields["sig"] = base64.StdEncoding.EncodeToString(signature)
 	}
@@ -29,6 +36,10 @@ func (t *trial) connect(name string, d *document, part string) *client {
 	maps.Copy(fields, changed)
 	// A null removes a field.
 	maps.DeleteFunc(fields, func(_ string, value any) bool { return value == nil })
+	if length, isSet := d.get("line.length").(json.Number); isSet {
+		fields["name"] = ""
+		fields["name"] = strings.Repeat("x", int(must(length.Int64()))-len(must(json.Marshal(fields))))
+	}
 	c.send("CONNECT %s", must(json.Marshal(fields)))
 	c.write()
 	return c

@@ -26,6 +26,8 @@ const (
 	olderStream       deliberateDifference = "a stream that is older than the tiers counts in the tier of its replicas"
 	severalReplicas   deliberateDifference = "a single server refuses several replicas before it checks the account's limits"
 	oversizedMessage  deliberateDifference = "a first message that is larger than the storage limit is refused"
+	expiredOperator   deliberateDifference = "the clients of an expired operator are closed"
+	unusableKey       deliberateDifference = "a key with a second encoding, and a curve key of small order, are refused"
 )
 
 const authorizationViolation = "-ERR 'Authorization Violation', closed"
@@ -140,6 +142,14 @@ func deliberateCases() (cases []testCase) {
 		c := t.connect("repeated", d.apply(`user_signing.repeat="name"`), "user")
 		t.recordDeliberate(repeatedKey, fate(c), authorizationViolation)
 	})
+	for _, change := range []string{
+		`account.nats.signing_keys=["<A:unreduced-three>"]`, `account.nats.authorization.xkey="<X:zero>"`,
+		`account.nats.authorization.xkey="<X:order-2>"`, `account.nats.authorization.xkey="<X:unreduced-three>"`,
+	} {
+		add(unusableKey, ": "+change, func(t *trial, d *document, _ *client) {
+			t.recordDeliberate(unusableKey, t.push(d.reissue("account").apply(change), "account"), pushRefused)
+		})
+	}
 	add(expiredPush, "", func(t *trial, d *document, user *client) {
 		t.record("push", t.push(d.reissue("account").apply(`account.exp=<now-60>`), "account"))
 		if t.server.isJetwake {

@@ -25,6 +25,8 @@ func expiryCases() (cases []testCase) {
 		{`callout: user.exp=EXPIRY`, expireCalloutUser},
 		{`stream: activation.exp=EXPIRY`, expireActivation},
 		{`service: activation.exp=EXPIRY`, expireActivation},
+		{`operator.exp=EXPIRY`, expireOnlyOperator},
+		{`second.exp=EXPIRY`, expireSecondOperator},
 	} {
 		cases = append(cases, testCase{"expiry", c.changes, standard, c.run})
 	}
@@ -36,7 +38,7 @@ func (c expiryCase) run(t *trial) {
 	for lead := 3 * time.Second; lead < 2*patience; lead *= 2 {
 		expiry := time.Now().Add(lead).Truncate(time.Second)
 		changes := strings.NewReplacer("EXPIRY", fmt.Sprint(expiry.Unix()), "CLOCK", expiry.UTC().Format(time.TimeOnly)).Replace(c.changes)
-		*t = trial{server: t.server, reference: t.reference, clients: t.clients,
+		*t = trial{server: t.server, reference: t.reference, clients: t.clients, ownServers: t.ownServers,
 			keys: newKeyring(fmt.Sprint(c.changes, lead)), observations: map[string][]string{}}
 		if finish := c.prepareInTime(t, abbreviations.Replace(changes), expiry); finish != nil {
 			time.Sleep(time.Until(expiry) - earlyMargin)

@@ -15,6 +15,7 @@ var crossingImports = []string{
 	`PRIVATE`, `PRIVATE & SIGNED`, `PRIVATE & activation.exp=<now+3600>`, `PRIVATE & activation_signing.v1=true`,
 	`PRIVATE & import.subject="e.x"`, `PRIVATE & import.subject="e.x" & activation.nats.subject="e.x"`, `PRIVATE & activation.nats.subject=">"`,
 	`PRIVATE & export.revocations.<A:importer>=<now-1001>`, `PRIVATE & export.revocations.<A:stranger>=<now+0>`,
+	`PRIVATE & activation_header.alg="ed25519"`, `PRIVATE & activation.nats.public_key="other"`,
 	`activated=true & activation.exp=<now-60>`, `export.revocations.*=<now+0>`,
 	// The importer's key in the subject.
 	`export.subject="e.*" & export.account_token_position=2 & import.subject="e.<A:importer>"`,
@@ -56,6 +57,10 @@ var blockedImports = []string{
 	`PRIVATE & activation.nats.issuer_account="<A:stranger>"`, `PRIVATE & activation.nats.issuer_account="acme"`,
 	`PRIVATE & activation.iss="<A:exporter-scoped>" & activation.nats.issuer_account="<A:exporter>"`,
 	`PRIVATE & activation_signing.by="<A:stranger>"`, `PRIVATE & activation.nats.type="user"`,
+	`PRIVATE & activation_header.crit=["a"]`, `PRIVATE & activation_header.b64=false`, `PRIVATE & activation.exp=-1`,
+	`PRIVATE & activation_signing.v1=true & activation_header.alg="ed25519-nkey"`, `PRIVATE & activation.nats.version=`,
+	`PRIVATE & activation_signing.v1=true & activation.nats.max="1"`, `PRIVATE & activation_signing.v1=true & activation.nats.src=[]`,
+	`PRIVATE & activation.iss="<A:identity>" & activation.nats.issuer_account="<A:exporter>"`,
 	`PRIVATE & activation.nats.subject="e.x"`, `PRIVATE & activation.nats.subject="other.>"`, `PRIVATE & activation.nats.kind=`,
 	`PRIVATE & activation.nats.kind="stream" & import.type="service" & export.type="service"`,
 	`PRIVATE & export.revocations.<A:importer>=<now-1000>`, `PRIVATE & export.revocations.*=<now+0>`,

@@ -29,6 +29,12 @@ func loginCases() (cases []testCase) {
 	add("strict", strict, `account.iss="<O:signer>"`, false, []string{
 		`user.iss="<A:account>"`, `user.nats.issuer_account="<A:account>"`, `SIGNED & account.iss="<O:operator>"`,
 		`account.nats.signing_keys=["<A:account>"]`})
+	add("length", standard, "", true, []string{`line.length=65536`, `user.unknown="<text*48000>"`})
+	add("length", standard, "", false, []string{`line.length=65537`})
+	add("algorithm", currentAlgorithm, "", true, []string{`user_header.alg="ED25519-NKEY"`, `SIGNED`})
+	add("algorithm", currentAlgorithm, "", false, []string{`user_signing.v1=true`, `user_header.alg="ed25519"`,
+		`account_signing.v1=true & account_scope=`, `account_header.alg="Ed25519"`})
+	add("algorithm", legacyAlgorithm, "", true, []string{`user_signing.v1=true`, `user_header.alg="ed25519"`, `SCOPED`})
 	return cases
 }
 

@@ -52,7 +52,7 @@ func main() {
 	}
 	// The cases that wait for a time come first, so that the others run meanwhile.
 	cases := slices.Concat(expiryCases(), jetStreamCases(), updateCases(), importCases(), calloutCases(),
-		deploymentCases(), deliberateCases(), loginCases(), randomLoginCases())
+		deploymentCases(), startCases(), settingCases(), deliberateCases(), loginCases(), randomLoginCases())
 	cases = slices.DeleteFunc(cases, func(c testCase) bool { return !selection.MatchString(c.name()) })
 	if len(cases) == 0 {
 		log.Fatal("-run matches no case")

@@ -8,7 +8,9 @@ var admittedScopes = []string{
 	`SCOPED & template.subs=4 & account.nats.limits.subs=2`, `SCOPED & template.bearer_token=true & connect.sig=null`,
 	`SCOPED & template.src=["127.0.0.0/8"]`, `SCOPED & template.allowed_connection_types=["STANDARD"]`,
 	`SCOPED & template.times=[{"start":"<clock-2h>","end":"<clock+2h>"}]`, `SCOPED & user.nats.subs=0 & user.nats.bearer_token=false`,
-	`SCOPED & user.nats.pub.allow=null`, `SCOPED & user.exp=<now+3600>`,
+	`SCOPED & user.nats.pub.allow=null`, `SCOPED & user.exp=<now+3600>`, `SCOPED & user.nats.public_key="<U:user>"`,
+	`SCOPED & user_signing.v1=true & user.nats.subs=0 & user.nats.data=0 & user.nats.payload=0`,
+	`SCOPED & template.src=["127.0.0.0/8","invalid"]`, `SCOPED & template.times_location="Nowhere/Town"`,
 	// Functions.
 	`SCOPED & template.pub.allow=["t.{{name()}}"]`, `SCOPED & template.sub.allow=["t.{{subject()}}"]`,
 	`SCOPED & template.pub.deny=["t.{{account-name()}}"]`, `SCOPED & template.sub.deny=["t.{{account-subject()}}"]`,
@@ -39,6 +41,8 @@ var refusedScopes = []string{
 	`SCOPED & template.subs=0`, `SCOPED & template.src=["192.0.2.0/24"]`, `SCOPED & template.src=["invalid"]`,
 	`SCOPED & template.times=[{"start":"<clock+2h>","end":"<clock+3h>"}]`, `SCOPED & template.allowed_connection_types=["MQTT"]`,
 	`SCOPED & template.proxy_required=true`, `SCOPED & template.bearer_token=true & account.nats.limits.disallow_bearer=true`,
+	`SCOPED & template.src=["invalid","127.0.0.0/8"]`, `SCOPED & template.bearer_token=true & user.sub="alice"`,
+	`SCOPED & template.times_location="Nowhere/Town" & template.times=[{"start":"<clock-2h>","end":"<clock+2h>"}]`,
 	// Missing tags and invalid results in a deny list, and unknown functions.
 	`SCOPED & template.pub.deny=["t.{{tag(missing)}}"]`, `SCOPED & template.sub.deny=["t.{{account-tag(missing)}}"]`,
 	`SCOPED & template.pub.deny=["t.{{name()}}"] & user.name=`, `SCOPED & template.sub.deny=["t.{{name()}}"] & user.name="a b"`,

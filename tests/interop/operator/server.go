@@ -16,6 +16,8 @@ import (
 // A server is one process, with a connection to its system account.
 type server struct {
 	name, address string
+	otherAddress  string
+	directory     string
 	isJetwake     bool
 	process       *exec.Cmd
 	exited        chan struct{}
@@ -42,11 +44,9 @@ func startServer(d *deployment, isCandidate bool, parent string) (s *server, err
 }
 
 func (s *server) start(d *deployment, directory string) error {
-	listener := must(net.Listen("tcp", "127.0.0.1:0"))
-	s.address = listener.Addr().String()
-	check(listener.Close())
-	file, tokens := filepath.Join(directory, "server.conf"), d.document()
-	check(os.WriteFile(file, []byte(d.configuration(tokens, s.address, directory)), 0o600))
+	s.directory = directory
+	s.chooseAddresses()
+	file := s.configure(d)
 	s.process = exec.Command(*referenceProgram, "-c", file)
 	if s.isJetwake {
 		s.process = exec.Command(*jetwakeProgram, "serve", "-c", file)
@@ -63,15 +63,67 @@ func (s *server) start(d *deployment, directory string) error {
 		_ = s.process.Wait()
 		close(s.exited)
 	}()
-	return s.connectToSystemAccount(tokens)
+	if d.hasNoOperator {
+		return s.awaitSuccess(s.greet)
+	}
+	return s.connectToSystemAccount(d.document())
 }
 
-func (s *server) connectToSystemAccount(tokens *document) (err error) {
-	credentials := nats.UserJWT(
-		func() (string, error) { return tokens.token("administrator"), nil },
-		func(nonce []byte) ([]byte, error) { return tokens.signer("administrator.sub").sign(string(nonce)), nil })
+func (s *server) chooseAddresses() {
+	for _, address := range []*string{&s.address, &s.otherAddress} {
+		listener := must(net.Listen("tcp", "127.0.0.1:0"))
+		defer listener.Close()
+		*address = listener.Addr().String()
+	}
+}
+
+// configure writes the configuration, and returns its file.
+func (s *server) configure(d *deployment) string {
+	file := filepath.Join(s.directory, "server.conf")
+	check(os.WriteFile(file, []byte(d.configuration(d.document(), s)), 0o600))
+	return file
+}
+
+// reload does not wait for the effect.
+func (s *server) reload(d *deployment) {
+	s.configure(d)
+	check(s.process.Process.Signal(syscall.SIGHUP))
+}
+
+func (s *server) log() string {
+	return string(must(os.ReadFile(filepath.Join(s.directory, "server.log"))))
+}
+
+// greet waits for the first byte of INFO.
+func (s *server) greet() error {
+	connection, err := net.DialTimeout("tcp", s.address, patience)
+	if err != nil {
+		return err
+	}
+	defer connection.Close()
+	check(connection.SetReadDeadline(time.Now().Add(patience)))
+	_, err = connection.Read(make([]byte, 1))
+	return err
+}
+
+// credentials logs a client of nats.go in as the user in a part of the document.
+func (d *document) credentials(part string) nats.Option {
+	return nats.UserJWT(
+		func() (string, error) { return d.token(part), nil },
+		func(nonce []byte) ([]byte, error) { return d.signer(part + ".sub").sign(string(nonce)), nil })
+}
+
+func (s *server) connectToSystemAccount(tokens *document) error {
+	return s.awaitSuccess(func() (err error) {
+		s.system, err = nats.Connect("nats://"+s.address, tokens.credentials("administrator"), nats.NoReconnect(), nats.Timeout(patience))
+		return err
+	})
+}
+
+// awaitSuccess repeats an attempt while the server starts.
+func (s *server) awaitSuccess(attempt func() error) (err error) {
 	for deadline := time.Now().Add(patience); time.Now().Before(deadline); {
-		if s.system, err = nats.Connect("nats://"+s.address, credentials, nats.NoReconnect(), nats.Timeout(patience)); err == nil {
+		if err = attempt(); err == nil {
 			return nil
 		}
 		select {

@@ -16,7 +16,7 @@ var encode = base64.RawURLEncoding.EncodeToString
 //	NAME_scope            one more signing key of an account
 //	NAME_signing.by       the public key that signs in the issuer's name
 //	NAME_signing.v1       lay the claims out and sign them as version 1 does
-//	NAME_signing.bare     sign without the header
+//	NAME_signing.bare     sign without the header, or with it if false
 //	NAME_signing.repeat   a field to write twice
 //	NAME_signing.suffix   text to append to the token
 //	NAME_signing.instead  text to use in place of the token
@@ -48,7 +48,7 @@ func (original *document) token(name string) string {
 	}
 	body := encode(must(json.Marshal(header))) + "." + encode(claims)
 	signed := body
-	if isVersion1 || d.get(signing+"bare") != nil {
+	if isBare, isSet := d.get(signing + "bare").(bool); isBare || isVersion1 && !isSet {
 		signed = encode(claims)
 	}
 	return body + "." + encode(d.signer(name+"_signing.by", name+".iss").sign(signed)) + d.text(signing+"suffix")
@@ -57,7 +57,7 @@ func (original *document) token(name string) string {
 // signer returns the first known key at one of the paths, or else a stranger's.
 func (d *document) signer(paths ...string) *key {
 	for _, path := range paths {
-		if known := d.keys.byPublic[d.text(path)]; known != nil && known.private != nil {
+		if known := d.keys.byPublic[d.text(path)]; known != nil && known.curve == nil {
 			return known
 		}
 	}

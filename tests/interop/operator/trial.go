@@ -1,8 +1,11 @@
 package main
 
 import (
+	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
+	"time"
 )
 
 // A testCase has its own keys, and so its own accounts.
@@ -21,6 +24,8 @@ type trial struct {
 	// The trial on nats-server, or nil if this is the one.
 	reference *trial
 	clients   []*client
+	// The servers that the trial has started for itself.
+	ownServers []*server
 	// The labels of the observations, in their order.
 	labels            []string
 	observations      map[string][]string
@@ -40,9 +45,39 @@ func runTrial(c testCase, s *server, reference *trial) (t *trial) {
 		for _, c := range t.clients {
 			_ = c.connection.Close()
 		}
+		for _, own := range t.ownServers {
+			own.stop()
+		}
 	}()
 	c.run(t)
 	return t
+}
+
+// startOwn gives the trial a server of its own. It returns false if the server refuses the configuration.
+func (t *trial) startOwn(d *deployment) bool {
+	own, err := startServer(d, t.reference != nil, filepath.Dir(t.server.directory))
+	if errors.Is(err, errExited) {
+		return false
+	}
+	check(err)
+	t.server = own
+	t.ownServers = append(t.ownServers, own)
+	return true
+}
+
+func (t *trial) mustStartOwn(d *deployment) {
+	if !t.startOwn(d) {
+		panic("the server refuses its configuration")
+	}
+}
+
+// mustBecome waits for an effect of which no client is told, and ends the trial if there is none.
+func (t *trial) mustBecome(statement string, holds func() bool) {
+	for deadline := time.Now().Add(patience); !holds(); time.Sleep(50 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			panic("expected that " + statement)
+		}
+	}
 }
 
 // record keeps an observation, whose events are compared without regard to their order.

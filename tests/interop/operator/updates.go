@@ -53,6 +53,15 @@ var deletions = []string{
 	`deletion.iss="<O:stranger>" & deletion.sub="<O:stranger>"`, `deletion.iss="<A:account>" & deletion.sub="<A:account>"`,
 	`deletion_signing.by="<O:stranger>"`, `deletion.nats.accounts=["<A:unknown>"]`, `deletion.nats.accounts=["<A:account>","acme"]`,
 	`deletion.nats.accounts=[]`, `deletion.nats.accounts=`, `deletion.nats.accounts="<A:account>"`,
+	`deletion.nats.accounts= & deletion.nats.ACCOUNTS=["<A:account>"]`, `deletion.nats.accounts=["<A:account>","<A:zero>"]`,
+	`deletion.nats.accounts=["<A:account>",null]`,
+	// Times. The account's iat is <now-1000>.
+	`deletion.exp=<now-1>`, `deletion.exp=<now+3600>`, `deletion.exp=-1`, `deletion.nbf=<now+3600>`, `deletion.nbf=<now-1>`,
+	`deletion.iat=<now-1001>`, `deletion.iat=<now-1000>`, `deletion.iat=`,
+	// The format.
+	`deletion.nats.type="generic"`, `deletion.nats.type="other"`, `deletion.nats.type="operator"`, `deletion.nats.type="activation"`,
+	`deletion.nats.type="server"`, `deletion.nats.version=3`, `deletion.nats.version=`, `deletion.nats.version= & deletion_signing.bare=true`,
+	`deletion_signing.v1=true`, `deletion_signing.v1=true & deletion_signing.bare=false`, `deletion_header.crit=["a"]`,
 }
 
 // The users with open connections, from the oldest, and the subjects to which each subscribes.

@@ -14,8 +14,15 @@ var admittedUsers = []string{
 	`user_header.typ="jwt"`, `user_header.alg="ed25519"`, `user_header.alg="ED25519-NKEY"`, `user_header.kid="anything"`,
 	`user.unknown={"a":[1,null]}`, `user.nats.unknown=1.5`, `user.nats.pub=null`, `user.nats.tags=null`, `user.exp=null`,
 	`user.nats.subs= & user.nats.SUBS=3`,
+	`user_header.b64=true`, `user_header.B64=false`, `user_header.CRIT=["a"]`, `user_header.ALG="none"`, `user_header.Typ=1`,
+	`user_signing.suffix="\r\n"`, `user.tags=1 & user.issuer_account=1`,
+	`user_signing.v1=true & user.nats.public_key="other"`, `user_signing.v1=true & user.nats.proxy_required=1`,
+	// The subject's key.
+	`user.nats.public_key="<U:user>"`, `user.nats.public_key=""`, `user.nats.bearer_token=true & user.sub=`,
+	// Long lines.
+	`connect.name="<text*60000>"`, `user.unknown="<text*3000>"`,
 	// The nonce.
-	`nonce.padded=true`, `connect.nkey="<U:stranger>"`, `connect.user="u" & connect.pass="p"`, `connect.auth_token="t"`,
+	`nonce.padded=true`, `nonce.suffix="\n"`, `connect.nkey="<U:stranger>"`, `connect.user="u" & connect.pass="p"`, `connect.auth_token="t"`,
 	`user.nats.bearer_token=true`, `user.nats.bearer_token=true & connect.sig=null`,
 	`user.nats.bearer_token=true & nonce.by="<U:stranger>"`, `user.nats.bearer_token=false`,
 	// Sources.
@@ -55,12 +62,27 @@ var refusedUsers = []string{
 	`SIGNED & account.nats.signing_keys=[]`, `SIGNED & account.nats.signing_keys=`,
 	`user.nats.issuer_account="<A:stranger>"`, `user.nats.issuer_account="<U:user>"`, `user.nats.issuer_account="acme"`,
 	`user.sub="<U:stranger>" & nonce.by="<U:user>"`, `user.sub="alice"`, `user.sub=`,
+	`user.nats.public_key="<U:stranger>"`, `user.nats.public_key="<U:stranger>" & nonce.by="<U:stranger>"`, `user.nats.public_key=1`,
+	`user.nats.bearer_token=true & user.sub="alice"`, `user.nats.bearer_token=true & user.sub="<A:account>"`,
+	`user.nats.bearer_token=true & user.sub="<U:user>\n"`, `user.nats.bearer_token=true & user.sub= & user.nats.public_key="<U:user>"`,
+	`user.nats.bearer_token=true & user.sub="alice" & user_signing.v1=true`,
+	// Keys of small order.
+	`user.sub="<U:identity>"`, `user.sub="<U:negative-identity>"`, `user.sub="<U:unreduced-identity>"`,
+	`user.nats.bearer_token=true & user.sub="<U:zero>"`, `user.nats.bearer_token=true & user.sub="<U:unreduced-zero>"`,
+	`user.nats.bearer_token=true & user.sub="<U:order-2>"`, `user.nats.bearer_token=true & user.sub="<U:order-8>"`,
+	`user.nats.bearer_token=true & user.sub="<U:negative-order-8>"`,
 	// Times of validity.
 	`user.exp=<now-60>`, `user.exp=1`, `user.nbf=<now+3600>`,
 	// The format.
 	`user.nats.type="account"`, `user.nats.type="activation"`, `user.nats.type="USER"`, `user.nats.type=`, `user.type="user"`,
 	`user.nats.version=3`, `user.nats.version=1`, `user.nats.version=`, `user.nats=`,
 	`user_header.typ="JWS"`, `user_header.alg="none"`, `user_header.alg="ed25519-other"`, `user_header.alg=1`,
+	`user_header.crit=["a"] & user_header.a=1`, `user_header.crit=[]`, `user_header.crit=null`,
+	`user_header.b64=false`, `user_header.b64=null`, `user_header.b64="true"`,
+	`user_header.alg=null & user_header.ALG="ed25519-nkey"`, `user_header.typ=null & user_header.TYP="JWT"`, `user_header.alg="ML-DSA-44"`,
+	`user_signing.v1=true & user_header.alg="ed25519-nkey"`, `user_signing.v1=true & user_header.alg="ed25519-nkey" & user_signing.bare=false`,
+	`user_signing.v1=true & user_signing.bare=false`, `user_header.alg="ed25519" & user_signing.bare=true`,
+	`user.nats.version=1 & user_header.alg="ed25519" & user_signing.bare=true`, `user.nats.version=-1`,
 	`user_signing.by="<A:stranger>"`, `user_signing.v1=true & user_signing.by="<A:stranger>"`, `user_signing.bare=true`,
 	`user_signing.suffix="A"`, `user_signing.suffix="=="`, `user_signing.suffix=".A"`,
 	`user_signing.instead="a.b.c"`, `user_signing.instead=".."`, `user_signing.instead=""`, `connect.jwt=null`,
@@ -70,7 +92,7 @@ var refusedUsers = []string{
 	`user.nats.payload=1.0`, `user.nats.data=[]`, `user.nats.pub=[]`, `user.nats.pub.allow="a.x"`, `user.nats.sub.deny=[1]`,
 	`user.nats.resp=true`, `user.nats.resp={"ttl":"1s"}`, `user.nats.bearer_token="true"`, `user.nats.proxy_required=0`,
 	`user.nats.src=1`, `user.nats.times={}`, `user.nats.times_location=1`, `user.nats.allowed_connection_types="STANDARD"`,
-	`user.nats.issuer_account=1`,
+	`user.nats.issuer_account=1`, `user_signing.v1=true & user.nats.max="1"`, `user_signing.v1=true & user.tags=1 & user.nats.tags=`,
 	// The nonce.
 	`connect.sig=null`, `connect.sig=""`, `connect.sig="!"`, `connect.sig="AAAA"`, `nonce.by="<U:stranger>"`, `nonce.by="<A:account>"`,
 	`nonce.text="another"`, `nonce.text=""`,
@@ -81,6 +103,7 @@ var refusedUsers = []string{
 	// Times of day.
 	`user.nats.times=[{"start":"<clock+2h>","end":"<clock+3h>"}]`, `user.nats.times=[{"start":"<clock+2h>","end":"<clock-2h>"}]`,
 	`user.nats.times=[{"start":"<clock+2h>","end":"<clock+2h>"}]`, `user.nats.times=[{"start":"<clock-2h>"}]`, `user.nats.times=[{}]`,
+	`user.nats.times=[null]`, `user.nats.times=[{"start":"<clock-2h>","end":"<clock+2h>"},{}]`,
 	`user.nats.times=[{"start":"00:00:00","end":"24:00:00"}]`, `user.nats.times=[{"start":"00:00","end":"23:59"}]`,
 	`user.nats.times_location="Nowhere/Town"`, `user.nats.times_location="Asia"`, `user.nats.times_location="Asia/../UTC"`,
 	`user.nats.times_location="Asia/Tokyo" & user.nats.times=[{"start":"<clock-2h>","end":"<clock+2h>"}]`,

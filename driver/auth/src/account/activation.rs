@@ -5,13 +5,18 @@ use jetwake_router::SharingKind;
 
 use super::syntax::{contains, kind, subject};
 use super::{Account, Revocations};
-use crate::key::{KeyKind, PublicKey};
+use crate::algorithm::Algorithm;
+use crate::json::Fields;
+use crate::key::PublicKey;
 use crate::refusal::{Refusal, require};
-use crate::token::{Token, Validity};
+use crate::times::check_window_types;
+use crate::token::{ClaimType, Token};
+use crate::validity::Validity;
 
 /// An activation that fits its import. Whether the exporter still honours it is yet to be checked.
 #[derive(Debug)]
 pub(super) struct Activation {
+    pub(super) algorithm: Algorithm,
     issuer: PublicKey,
     issued_at: i64,
     pub(super) validity: Validity,
@@ -27,11 +32,11 @@ pub(super) struct Wanted<'a> {
 
 impl Activation {
     pub(super) fn decode(jwt: &str, wanted: &Wanted<'_>) -> Result<Self, Refusal> {
-        let decode = |signer| Token::decode_versioned(jwt, "activation", signer);
-        // One that an operator has signed is valid, but admits nobody.
-        let token =
-            decode(KeyKind::Account).or_else(|cause| decode(KeyKind::Operator).or(Err(cause)))?;
+        let token = Token::decode(jwt, ClaimType::Activation)?;
         let (claims, nats) = (token.claims(), token.claims().object("nats")?);
+        if token.version == 1 {
+            check_old_limits(nats)?;
+        }
         let account = token.issuer_account()?.unwrap_or(token.issuer);
         require(account.to_string() == wanted.exporter, "the exporter has not issued it")?;
         require(claims.text("sub")? == wanted.importer, "sub: it is for another account")?;
@@ -41,7 +46,12 @@ impl Activation {
             contains(subject(nats, "subject")?, wanted.subject),
             "subject: it does not cover the import",
         )?;
-        Ok(Self { issuer: token.issuer, issued_at: token.issued_at, validity: token.validity })
+        Ok(Self {
+            algorithm: token.algorithm,
+            issuer: token.issuer,
+            issued_at: token.issued_at,
+            validity: token.validity,
+        })
     }
 
     /// Checks it against the exporter's present claims. `is_strict` is that of the exporter's operator.
@@ -57,4 +67,12 @@ impl Activation {
         require(self.validity.includes(now), "its activation has expired, or is not yet valid")?;
         require(!revocations.cover(importer, self.issued_at), "its activation is revoked")
     }
+}
+
+/// The limits of version 1 have no effect, but nats-server refuses a wrong type.
+fn check_old_limits(nats: Fields<'_>) -> Result<(), Refusal> {
+    nats.integer("max")?;
+    nats.integer("payload")?;
+    nats.text("src")?;
+    check_window_types(nats)
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use crate::json::{Document, Fields};
 use crate::key::{KeyKind, PublicKey};
-use crate::permissions::Stated;
 use crate::refusal::{Refusal, require};
 use crate::user::{NO_LIMIT, Terms};
 
@@ -59,13 +58,10 @@ impl Signers {
 }
 
 fn read_scope(fields: Fields<'_>) -> Result<Scope, Refusal> {
-    require(fields.text("kind")? == "user_scope", "kind: expected user_scope")?;
+    require(fields.exact_text("kind") == "user_scope", "kind: expected user_scope")?;
     let template = fields.object("template")?;
     // A wrong type makes the whole account invalid, also before the key has a user.
-    Stated::read(template)?;
-    Terms::of_scope(template).are_empty()?;
-    template.objects("times")?;
-    template.texts("allowed_connection_types")?;
+    Terms::of_scope(template).check_types()?;
     Ok(Scope {
         template: template.to_document(is_default),
         role: fields.text("role")?.into(),

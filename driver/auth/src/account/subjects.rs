@@ -12,6 +12,7 @@ use jetwake_router::{
 use super::activation::{Activation, Wanted};
 use super::syntax::{check_subject, find_contained, has_wildcards, kind, subject};
 use super::{Account, Revocations, check_info};
+use crate::algorithm::AllowedAlgorithms;
 use crate::json::Fields;
 use crate::key::{KeyKind, PublicKey};
 use crate::refusal::{Refusal, require};
@@ -93,7 +94,7 @@ impl Subjects {
             has_latency: exports.iter().any(|export| export.has("service_latency")),
         };
         this.check_limits(nats.object("limits")?)?;
-        this.check_overlaps()?;
+        check_overlaps(&exports, &imports)?;
         let is_empty = this.offers.is_empty() && this.wishes.is_empty() && this.mappings.is_empty();
         Ok((!is_empty).then_some(this))
     }
@@ -109,27 +110,6 @@ impl Subjects {
         require(allows_wildcards || !has_wildcards, "exports: its limits allow no wildcards")
     }
 
-    /// No export may contain another of its kind, and no service import another of its exporter.
-    fn check_overlaps(&self) -> Result<()> {
-        let exports =
-            self.offers.iter().map(|Offer { export, .. }| (export.kind, export.subject.clone()));
-        if let Some(subject) = find_contained(exports.collect()) {
-            return Err(Refusal::quoting("exports: another export contains", &subject));
-        }
-        let services = self
-            .wishes
-            .iter()
-            .map(|wish| &wish.import)
-            .filter(|import| import.kind == SharingKind::Service);
-        let services = services.map(|import| {
-            (&import.account, as_filter(import.to.as_ref().unwrap_or(&import.subject)))
-        });
-        match find_contained(services.collect()) {
-            Some(subject) => Err(Refusal::quoting("imports: another import overlaps", &subject)),
-            None => Ok(()),
-        }
-    }
-
     /// The next time at which an activation begins or ends.
     pub(crate) fn next_change(&self, now: Time) -> Option<Time> {
         let activations = self.wishes.iter().filter_map(|wish| wish.activation.as_ref());
@@ -143,6 +123,7 @@ impl Subjects {
         now: Time,
         name: &str,
         find: impl Fn(PublicKey) -> Option<(&'a Account, bool)>,
+        algorithms: AllowedAlgorithms,
         faults: &mut Vec<Refusal>,
     ) -> AccountSubjects {
         let mut subjects = AccountSubjects::default();
@@ -150,7 +131,7 @@ impl Subjects {
         subjects.mappings.clone_from(&self.mappings);
         for wish in &self.wishes {
             let exporter = PublicKey::parse(KeyKind::Account, &wish.import.account).and_then(&find);
-            match wish.check(now, name, exporter) {
+            match wish.check(now, name, exporter, algorithms) {
                 Ok(()) => subjects.imports.push(wish.import.clone()),
                 Err(cause) => {
                     let Import { subject, account, .. } = &wish.import;
@@ -161,6 +142,33 @@ impl Subjects {
             }
         }
         subjects
+    }
+}
+
+/// No export may contain another of its kind, and no service import another of its exporter.
+fn check_overlaps(exports: &[Fields<'_>], imports: &[Fields<'_>]) -> Result<()> {
+    let mut exported = Vec::new();
+    for export in exports {
+        exported.push((kind(*export, "type")?, export.text("subject")?.into()));
+    }
+    if let Some(subject) = find_contained(exported) {
+        return Err(Refusal::quoting("exports: another export contains", &subject));
+    }
+    let mut services = Vec::new();
+    for import in imports {
+        if kind(*import, "type")? == SharingKind::Service {
+            // nats-server compares `to`, although that is the exporter's subject.
+            let subject = match (import.text("to")?, import.text("local_subject")?) {
+                ("", "") => import.text("subject")?.into(),
+                ("", local) => as_filter(local),
+                (to, _) => to.into(),
+            };
+            services.push((import.text("account")?, subject));
+        }
+    }
+    match find_contained(services) {
+        Some(subject) => Err(Refusal::quoting("imports: another import overlaps", &subject)),
+        None => Ok(()),
     }
 }
 
@@ -254,7 +262,13 @@ impl Wish {
         Ok(Self { import, activation: activation.map_err(|cause| cause.within("token"))? })
     }
 
-    fn check(&self, now: Time, importer: &str, exporter: Option<(&Account, bool)>) -> Result<()> {
+    fn check(
+        &self,
+        now: Time,
+        importer: &str,
+        exporter: Option<(&Account, bool)>,
+        algorithms: AllowedAlgorithms,
+    ) -> Result<()> {
         let exporter =
             exporter.ok_or_else(|| Refusal::new("there is no such account, or it has expired"))?;
         let Import { kind, subject, .. } = &self.import;
@@ -266,6 +280,9 @@ impl Wish {
         for revocations in covering.filter_map(|offer| offer.private.as_ref()) {
             let activation =
                 self.activation.as_ref().ok_or_else(|| Refusal::new("it needs an activation"))?;
+            algorithms
+                .check(activation.algorithm)
+                .map_err(|cause| cause.within("its activation"))?;
             activation.check(now, importer, exporter, revocations)?;
         }
         Ok(())
@@ -302,13 +319,14 @@ fn read_mapping(
 fn check_renaming(remote: &str, local: &str) -> Result<()> {
     let stars = |subject: &str| subject.split('.').filter(|token| *token == "*").count();
     let has_rest = |subject: &str| subject.rsplit('.').next() == Some(">");
-    let is_in_range = local.split('.').filter_map(reference).all(|number| number <= stars(remote));
+    let mut references = local.split('.').filter_map(reference);
+    let is_in_range = references.all(|number| number <= stars(remote).cast_signed());
     let fits = stars(&as_filter(local)) == stars(remote) && has_rest(local) == has_rest(remote);
     require(is_in_range && fits, "local_subject: expected each wildcard of the subject")
 }
 
 /// The number in a token such as `$1`.
-fn reference(token: &str) -> Option<usize> {
+fn reference(token: &str) -> Option<isize> {
     token.strip_prefix('$')?.parse().ok()
 }
 

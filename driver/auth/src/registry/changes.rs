@@ -186,6 +186,10 @@ impl Registry {
                 format!("iss: {} is not a key with which a trusted operator signs", account.issuer);
             return Err(Refusal::new(cause));
         }
+        // A stored JWT is kept while its operator is not valid, so that its revocations count after a renewal.
+        if matches!(source, Source::Push(_)) {
+            self.trust.check_in_force(now, account.issuer, account.algorithm)?;
+        }
         let stamp = source.stamp(now, &account);
         let (rank, present) =
             (Rank::of(&account, stamp), self.accounts.get(&account.key).map(Entry::rank));

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use jetwake::Time;
 use jetwake_auth::{
-    Applicant, Callout, CalloutSettings, Grant, KeyKind, PublicKey, Request, ServerDescription,
-    SigningKey, Zone,
+    AllowedAlgorithms, Applicant, Callout, CalloutSettings, Grant, KeyKind, PublicKey, Request,
+    ServerDescription, SigningKey, Zone,
 };
 use serde_json::{Value, json};
 
@@ -101,7 +101,13 @@ impl Login {
 
     fn judge(&self, response: impl AsRef<[u8]>) -> Result<Grant, String> {
         let Self { callout, applicant, request } = self;
-        let verdict = callout.judge(now(), applicant, request.user_key, response.as_ref());
+        let verdict = callout.judge(
+            now(),
+            AllowedAlgorithms::default(),
+            applicant,
+            request.user_key,
+            response.as_ref(),
+        );
         verdict.map_err(|refusal| refusal.to_string())
     }
 

@@ -28,7 +28,7 @@ fn a_response_must_be_for_this_login_and_valid_now() {
         (json!({ "nats": { "issuer_account": "APP" } }), "issuer_account: expected"),
         (json!({ "nats": { "type": "user" } }), "expected the type authorization_response"),
         (json!({ "nats": { "version": 3 } }), "newer than 2"),
-        (json!({ "nats": { "version": 1 } }), "its signature is invalid"),
+        (json!({ "nats": { "version": 1 } }), "version: expected 2"),
         (json!({ "nats": [] }), "nats: expected an object"),
     ] {
         assert_refused(judge(changes), cause);

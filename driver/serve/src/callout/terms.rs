@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use jetwake_auth::{CalloutSettings, ServerDescription};
+use jetwake_auth::{AllowedAlgorithms, CalloutSettings, ServerDescription};
 use ring::digest::{SHA256, digest};
 
 use crate::config::{Config, Credentials, Login};
@@ -22,6 +22,7 @@ pub(crate) struct Asker {
 /// The callout of a configuration.
 pub(crate) struct Terms {
     pub(crate) settings: CalloutSettings,
+    pub(crate) algorithms: AllowedAlgorithms,
     pub(crate) premises: Premises,
     /// The accounts in which its service may place users.
     pub(crate) accounts: BTreeSet<String>,
@@ -52,6 +53,7 @@ impl Terms {
     pub(crate) fn new(config: &Config) -> Option<Self> {
         Some(Self {
             settings: config.auth_callout.clone()?,
+            algorithms: config.algorithms,
             premises: Premises::of(config),
             accounts: config.callout_accounts().into_iter().map(String::from).collect(),
         })
@@ -72,8 +74,16 @@ impl Premises {
         };
         let logins: BTreeSet<_> = config.logins.iter().map(describe).collect();
         let tls = config.tls.as_ref().map(|tls| (tls.verifies(), tls.verify_and_map));
-        let text =
-            format!("{:?}", (logins, tags(config), &config.no_auth_user, tls.unwrap_or_default()));
+        let text = format!(
+            "{:?}",
+            (
+                logins,
+                tags(config),
+                &config.no_auth_user,
+                tls.unwrap_or_default(),
+                config.algorithms
+            )
+        );
         Self(digest(&SHA256, text.as_bytes()).as_ref().into())
     }
 }

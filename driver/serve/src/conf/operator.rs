@@ -1,6 +1,8 @@
 //! The keys of operator mode. Upstream: `opts.go`, and `validateTrustedOperators` in `jwt.go`.
 
-use jetwake_auth::{Account, Applicant, Credential, KeyKind, Operator, PublicKey, Trust};
+use jetwake_auth::{
+    Account, AllowedAlgorithms, Applicant, Credential, KeyKind, Operator, PublicKey, Trust,
+};
 
 use super::tls::timeout;
 use super::values::{Block, Setting};
@@ -24,8 +26,16 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<bool> {
     setting.note(&mut config.places, OPERATOR);
     check_no_users(top, config)?;
     let mut trust = Trust::default();
-    trust.operators = setting.items().iter().map(operator).collect::<Result<_>>()?;
-    trust.system_account = system_account(top, &trust.operators)?;
+    trust.algorithms = config.algorithms;
+    for item in setting.items() {
+        trust.operators.push(operator(&item, config.algorithms)?);
+    }
+    if !trust.operators.iter().any(Operator::can_sign) {
+        return Err(
+            setting.error("its JWT has strict_signing_key_usage but no signing key: add one")
+        );
+    }
+    trust.system_account = system_account(top, &setting, &trust.operators)?;
     let pinned = top.take("resolver_pinned_accounts")?;
     trust.pinned_accounts = pinned
         .iter()
@@ -72,7 +82,7 @@ fn check_no_users(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
 }
 
 /// Reads an operator's JWT, or the file that has it.
-fn operator(setting: &Setting<'_>) -> Result<Operator> {
+fn operator(setting: &Setting<'_>, algorithms: AllowedAlgorithms) -> Result<Operator> {
     let text = setting.text()?;
     let jwt = match std::fs::read_to_string(&text) {
         Ok(contents) => contents,
@@ -81,7 +91,10 @@ fn operator(setting: &Setting<'_>) -> Result<Operator> {
             return Err(setting.error(format!("expected a JWT, or a file with one: {error}")));
         }
     };
-    Operator::decode(&jwt).map_err(|why| setting.error(format!("invalid operator JWT: {why}")))
+    let invalid = |why| setting.error(format!("invalid operator JWT: {why}"));
+    let operator = Operator::decode(&jwt).map_err(invalid)?;
+    operator.check_algorithm(algorithms).map_err(invalid)?;
+    Ok(operator)
 }
 
 pub(super) fn account_key(setting: &Setting<'_>) -> Result<PublicKey> {
@@ -89,13 +102,20 @@ pub(super) fn account_key(setting: &Setting<'_>) -> Result<PublicKey> {
         .ok_or_else(|| setting.error("expected an account's public key, which begins with A"))
 }
 
-fn system_account(top: &mut Block<'_>, operators: &[Operator]) -> Result<Option<PublicKey>> {
-    let named: Vec<_> = operators.iter().filter_map(Operator::system_account).collect();
-    let Some(setting) = top.take("system_account system")? else {
-        return Ok(named.first().copied().filter(|_| operators.len() == 1));
-    };
+/// The system account of the configuration, or else the one that its operators name.
+fn system_account(
+    top: &mut Block<'_>,
+    listed: &Setting<'_>,
+    operators: &[Operator],
+) -> Result<Option<PublicKey>> {
+    let mut all_named = operators.iter().filter_map(Operator::system_account);
+    let named = all_named.next();
+    if all_named.any(|other| Some(other) != named) {
+        return Err(listed.error("expected the same system_account in all operators' JWTs"));
+    }
+    let Some(setting) = top.take("system_account system")? else { return Ok(named) };
     let key = account_key(&setting)?;
-    if !named.is_empty() && !named.contains(&key) {
+    if named.is_some_and(|named| named != key) {
         return Err(setting.error("expected the one that the operator's JWT names"));
     }
     Ok(Some(key))

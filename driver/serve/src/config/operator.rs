@@ -6,6 +6,10 @@ use std::time::Duration;
 
 use jetwake_auth::Trust;
 
+use super::Config;
+use crate::error::ServeError;
+use crate::shared::wall_clock;
+
 /// The keys in [`Config::places`](super::Config::places).
 pub(crate) const OPERATOR: &str = "operator";
 pub(crate) const RESOLVER: &str = "resolver";
@@ -18,6 +22,21 @@ pub(crate) struct OperatorMode {
     pub(crate) preload: Arc<[Preload]>,
     /// The JWT of the clients that send none.
     pub(crate) default_sentinel: Option<Arc<str>>,
+}
+
+impl Config {
+    /// Refuses an operator whose JWT has expired or is not yet valid. A reload may keep one that the `running` server
+    /// has, so that its expiry blocks no other change.
+    pub(crate) fn check_operators(&self, running: Option<&OperatorMode>) -> Result<(), ServeError> {
+        let known = running.map_or(&[][..], |mode| &mode.trust.operators);
+        let listed = self.operator.iter().flat_map(|mode| &mode.trust.operators);
+        for operator in listed.filter(|operator| !known.contains(operator)) {
+            operator
+                .check_time(wall_clock())
+                .map_err(|why| self.refuse(OPERATOR, why.to_string()))?;
+        }
+        Ok(())
+    }
 }
 
 /// An account's JWT in the configuration.

@@ -42,9 +42,10 @@ pub(crate) async fn log_in(
             .cloned()
             .ok_or_else(|| Failure::Refused("the account's authorization has changed".into()))?;
         let is_strict = standing.registry.has_strict_operator(&account);
+        let algorithms = standing.mode.trust.algorithms;
         let Answer { callout, applicant, user_key, payload } = answer;
         let credential = aside::compute(move || {
-            callout.judge_for(wall_clock(), (&account, is_strict), user_key, &payload)
+            callout.judge_for(wall_clock(), algorithms, (&account, is_strict), user_key, &payload)
         })
         .await??;
         admit(shared, authority, &services.zone, &applicant, &credential).await

@@ -82,13 +82,16 @@ impl Roster {
     pub(super) fn prepare(&mut self, shared: &Shared, now: Time, books: &mut Books) -> Update {
         let (changed, registry) = (take(&mut books.changed), &*books.registry);
         let (valid, lapsed): (Vec<_>, Vec<_>) =
-            registry.accounts().partition(|account| account.is_valid(now));
+            registry.accounts().partition(|account| registry.is_valid(now, account));
         let to_check = changed.iter().copied().chain(lapsed.iter().map(|account| account.key()));
         let mut update =
             Update { changed: to_check.map(|key| key.to_string()).collect(), ..Update::default() };
         let Some(backend) = &self.backend else { return update };
         update.sharing = self.subjects.follow(now, registry, &changed, &backend.system_account);
-        let mut notices = BTreeSet::new();
+        let mut notices: BTreeSet<_> = registry
+            .operator_faults(now)
+            .map(|cause| format!("{cause}, and reload; until then, its accounts admit no client"))
+            .collect();
         for account in &valid {
             let key = account.key();
             notices.extend(

@@ -128,6 +128,7 @@ impl Server {
         Config { host: self.started.host.clone(), ..config.clone() }.check_clients()?;
         check_stays_closed(current, config)?;
         check_same_identities(current, config)?;
+        config.check_operators(current.operator.as_ref())?;
         self.addresses.reloadable(current, config)
     }
 

@@ -14,6 +14,10 @@ pub(super) struct Change {
 }
 
 impl Change {
+    pub(super) fn new(path: &str, value: impl Into<Value>) -> Self {
+        Self { path: path.into(), value: value.into() }
+    }
+
     pub(super) fn to_json(&self) -> Value {
         json!({ "path": self.path, "value": self.value })
     }
@@ -55,6 +59,9 @@ pub(super) fn all() -> Vec<Change> {
         ".nats.issuer_account": [account, user, ""],
         "_header.typ": ["jwt", "JWS", null],
         "_header.alg": ["ed25519", "ED25519-NKEY", "none"],
+        "_header.crit": [["a"], null],
+        "_header.b64": [true, false, null],
+        ".nats.public_key": [user, "", 1],
         "_signing.by": [true],
         "_signing.forged": [true],
         "_signing.v1": [true],
@@ -119,5 +126,5 @@ pub(super) fn ending_a_connection() -> Vec<(Change, &'static str)> {
         ("user.nats.subs", json!(null), no_subscriptions),
         ("user.nats.subs", json!(-2), no_subscriptions),
     ];
-    cases.map(|(path, value, error)| (Change { path: path.into(), value }, error)).into()
+    cases.map(|(path, value, error)| (Change::new(path, value), error)).into()
 }
