@@ -165,6 +165,21 @@ impl Account {
         self.subjects.is_some() || self.callout.is_some()
     }
 
+    /// The `iat` of its JWT, in seconds.
+    pub const fn issued_at(&self) -> i64 {
+        self.issued_at
+    }
+
+    /// Maximum subscriptions of each connection, if there is a limit.
+    pub fn max_subscriptions(&self) -> Option<usize> {
+        Some(self.limits.subscriptions).filter(|most| *most < usize::MAX)
+    }
+
+    /// Maximum bytes of a message, if there is a limit.
+    pub fn max_payload(&self) -> Option<usize> {
+        Some(self.limits.payload).filter(|most| *most < usize::MAX)
+    }
+
     /// Maximum clients in the whole cluster, if there is a limit.
     pub fn max_connections(&self) -> Option<usize> {
         Some(self.limits.connections).filter(|most| *most < usize::MAX)

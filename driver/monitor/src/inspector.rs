@@ -344,15 +344,22 @@ impl Inspector {
 
     /// Returns the problems that are tolerated. Upstream: `healthz` in `monitor.go`.
     async fn healthz(&self, options: &Value) -> Result<Vec<String>, String> {
-        if self.about().disabled || is_set(options, &["js-enabled-only", "js-enabled"]) {
+        if is_set(options, &["js-enabled-only", "js-enabled"]) {
             // Liveness: a restart would help neither a long start nor a lost quorum.
             return Ok(Vec::new());
         }
+        let has_node = !self.about().disabled;
         // An import may wait for a server that an orchestrator starts only once this one is ready.
         if is_set(options, &["js-server-only"]) {
-            return self.check_readiness().await.map(|()| Vec::new());
+            if has_node {
+                self.check_readiness().await?;
+            }
+            return Ok(Vec::new());
         }
         self.about().page("healthz", options).transpose()?;
+        if !has_node {
+            return Ok(Vec::new());
+        }
         let mut health = self.sample(Purpose::Health).await?.health;
         if is_set(options, &["js-meta-only"]) {
             return health.meta_problem().map_or(Ok(Vec::new()), |why| Err(printable(&why).into()));

@@ -388,7 +388,7 @@ impl Config {
         self.node_config()?;
         if let Some(mode) = &self.operator {
             self.check_operators(None)?;
-            crate::operator::Books::read(mode)?;
+            crate::operator::Books::check(mode)?;
         }
         if self.is_clustered() {
             crate::routes_only::security(self)?;

@@ -232,7 +232,8 @@ fn page(
     options: &Value,
 ) -> Option<Result<Value, String>> {
     if name == "healthz" {
-        return shared.importing.borrow().then(|| Err("importing nats-server's store".into()));
+        let import = shared.importing.borrow().then(|| "importing nats-server's store".into());
+        return import.or_else(|| shared.authority.as_ref()?.health_problem()).map(Err);
     }
     let mut page = shared.route(|router| router.page(name, options))?;
     if let ("varz", Ok(varz)) = (name, &mut page) {

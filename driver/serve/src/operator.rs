@@ -25,7 +25,7 @@ pub(crate) use self::login::log_in;
 pub(crate) use self::roster::Roster;
 use self::rounds::Rounds;
 use crate::config::Config;
-use crate::config::operator::OperatorMode;
+use crate::config::operator::{OperatorMode, RESOLVER};
 use crate::error::ServeError;
 use crate::shared::{Shared, State, wall_clock};
 
@@ -33,6 +33,8 @@ use crate::shared::{Shared, State, wall_clock};
 const MAX_SLEEP: Duration = Duration::from_secs(10);
 /// Maximum time for which a push or a login waits for the node. `nsc` waits a second for its responses.
 const MAX_NODE_DELAY: Duration = Duration::from_millis(700);
+/// The time between two attempts to store the changes that the resolver's directory lacks.
+const STORE_AGAIN: Duration = Duration::from_secs(1);
 
 /// Waits until the node has taken the published accounts, so that their JetStream responds.
 async fn await_node(shared: &Shared) {
@@ -65,6 +67,8 @@ pub(crate) struct Authority {
     standing: watch::Sender<Arc<Standing>>,
     /// Its holder may wait for the disk, so the threads for connections never take it.
     office: Mutex<Office>,
+    /// The reason why a restart would undo a change, if it would.
+    storage_fault: watch::Sender<Option<String>>,
     pub(crate) rounds: Rounds,
     is_clustered: bool,
 }
@@ -90,6 +94,7 @@ impl Authority {
         Ok(Some(Arc::new(Self {
             standing: watch::Sender::new(Arc::new(standing)),
             office: Mutex::new(Office { books, roster: Roster::default() }),
+            storage_fault: watch::Sender::new(None),
             rounds: Rounds::default(),
             is_clustered: config.is_clustered(),
         })))
@@ -101,6 +106,16 @@ impl Authority {
 
     pub(crate) fn office(&self) -> MutexGuard<'_, Office> {
         self.office.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The reason why the health check fails, if the resolver has one.
+    pub(crate) fn health_problem(&self) -> Option<String> {
+        self.storage_fault.borrow().as_ref().map(|fault| format!("{RESOLVER}: {fault}"))
+    }
+
+    /// Tells the health check whether the directory lacks a change. The caller holds the office.
+    fn report_storage(&self, books: &Books) {
+        self.storage_fault.send_replace(books.storage_fault());
     }
 
     /// Gives the present books to the logins, the router and the node.
@@ -117,6 +132,7 @@ impl Authority {
             update.apply(state);
             self.standing.send_replace(Arc::new(standing))
         });
+        self.report_storage(books);
     }
 
     /// Answers the resolver's requests, and follows the clock.
@@ -124,8 +140,26 @@ impl Authority {
         tokio::join!(
             resolver::run(&shared, &self),
             self.follow_changes(&shared),
+            self.keep_storing(),
             tell_time(&shared)
         );
+    }
+
+    /// Writes the changes that the directory lacks, until it has them.
+    async fn keep_storing(self: &Arc<Self>) {
+        let mut faults = self.storage_fault.subscribe();
+        while faults.wait_for(Option::is_some).await.is_ok() {
+            tokio::time::sleep(STORE_AGAIN).await;
+            let this = Arc::clone(self);
+            let store = move || {
+                let mut office = this.office();
+                office.books.save_all();
+                this.report_storage(&office.books);
+            };
+            if tokio::task::spawn_blocking(store).await.is_err() {
+                return;
+            }
+        }
     }
 
     /// Publishes the books again when an account or an activation begins or ends, and after an import.

@@ -244,8 +244,15 @@ async fn the_system_accounts_own_users_push_its_first_jwt_but_replace_no_damaged
 
 #[tokio::test]
 async fn a_revocation_applies_while_the_directory_fails_and_is_stored_later() {
+    for jetstream in ["on", "off"] {
+        revoke_while_the_directory_fails(jetstream).await;
+    }
+}
+
+async fn revoke_while_the_directory_fails(jetstream: &str) {
     let (mut servers, operator, shop) = (Servers::new(), Operator::new(), KeyPair::new_account());
     let conf = operator.conf(&full(&servers, 0), &[(&shop, &operator.account(&shop, &json!({})))]);
+    let conf = format!("{conf}jetstream: {jetstream}");
     servers.start(0, &conf, &[]).await;
     let (user, address) = (User::of(&shop), servers.address(0));
     let mut client = user.admitted(&address).await;
@@ -255,9 +262,16 @@ async fn a_revocation_applies_while_the_directory_fails_and_is_stored_later() {
     let response = operator.ask(address.clone(), "UPDATE", &revoking, 1).await;
     assert_contains(&response[0]["error"]["description"], "a restart would undo it");
     assert_eq!(client.line().await, REVOKED);
+    let (status, health) = servers.get(0, "/healthz").await;
+    assert_eq!(status, 503);
+    assert_contains(&health["error"], &format!("{}.jwt: No such file", shop.public_key()));
+    assert_contains(&health["error"], "make the directory writable");
+    for probe in ["js-enabled-only", "js-server-only"] {
+        assert_eq!(servers.get(0, &format!("/healthz?{probe}=true")).await.0, 200);
+    }
     servers.reload(&conf, "its directory lacks a change").await;
     std::fs::rename(&away, &dir).unwrap();
-    operator.ask(address.clone(), "LIST", "", 1).await;
+    eventually("health", async || servers.get(0, "/healthz").await.0 == 200).await;
     servers.kill(0);
     servers.start(0, &conf, &[]).await;
     assert_eq!(user.apply(&address).await.1, REFUSED);

@@ -181,35 +181,60 @@ impl Registry {
         account: Account,
         source: Source,
     ) -> Result<Option<Change>, Refusal> {
-        if self.trust.operator_of(account.issuer).is_none() {
-            let cause =
-                format!("iss: {} is not a key with which a trusted operator signs", account.issuer);
-            return Err(Refusal::new(cause));
-        }
+        self.check_issuer(&account)?;
         // A stored JWT is kept while its operator is not valid, so that its revocations count after a renewal.
         if matches!(source, Source::Push(_)) {
             self.trust.check_in_force(now, account.issuer, account.algorithm)?;
         }
         let stamp = source.stamp(now, &account);
-        let (rank, present) =
-            (Rank::of(&account, stamp), self.accounts.get(&account.key).map(Entry::rank));
-        let is_deleted =
-            self.deletions.get(&account.key).is_some_and(|deletion| deletion.covers(rank));
+        let rank = Rank::of(&account, stamp);
+        let present = self.accounts.get(&account.key).map(Entry::rank);
         if present.is_some_and(|present| present.digest == rank.digest) {
             return Ok(None);
         }
-        let is_outdated = present.is_some_and(|present| rank < present || is_deleted);
+        let deletion = self.deletions.get(&account.key);
+        let is_deleted = deletion.is_some_and(|deletion| deletion.covers(rank));
+        let is_outranked = present.is_some_and(|present| rank < present);
+        // Only a client learns why its JWT does not count. Servers exchange outdated ones routinely.
         if matches!(source, Source::Push(_)) {
-            require(!is_outdated, "it is older than the account's last JWT")?;
-            let deletion = self.deletions.get(&account.key);
-            let precedes = deletion.is_some_and(|deletion| rank.issued_at < deletion.issued_at);
+            let precedes_restoration = is_deleted && present.is_some();
             require(
-                !precedes,
+                !is_outranked && !precedes_restoration,
+                "it is older than the account's last JWT",
+            )?;
+            let precedes_deletion =
+                deletion.is_some_and(|deletion| rank.issued_at < deletion.issued_at);
+            require(
+                !precedes_deletion,
                 "it is older than the account's deletion: edit the account to restore it",
             )?;
             check_mappings(&account)?;
         }
-        Ok((!is_outdated && !is_deleted).then(|| Change::Update(Arc::new(account), stamp)))
+        Ok((!is_outranked && !is_deleted).then(|| Change::Update(Arc::new(account), stamp)))
+    }
+
+    /// Checks that a trusted operator has signed an account.
+    ///
+    /// # Errors
+    /// None has.
+    pub fn check_issuer(&self, Account { issuer, .. }: &Account) -> Result<(), Refusal> {
+        let cause = || format!("iss: {issuer} is not a key with which a trusted operator signs");
+        self.trust.operator_of(*issuer).map(drop).ok_or_else(|| Refusal::new(cause()))
+    }
+
+    /// The last deletion of each account that has had one.
+    pub fn deletions(&self) -> impl Iterator<Item = (PublicKey, &Deletion)> {
+        self.deletions.iter().map(|(key, record)| (*key, record))
+    }
+
+    /// All accounts, each with the stamp of its JWT.
+    pub fn stamped_accounts(&self) -> impl Iterator<Item = (&Arc<Account>, Time)> {
+        self.accounts.values().map(|entry| (&entry.account, entry.stamp))
+    }
+
+    /// The stamp of an account's JWT.
+    pub fn stamp_of(&self, key: PublicKey) -> Option<Time> {
+        self.accounts.get(&key).map(|entry| entry.stamp)
     }
 
     fn is_news(&self, key: PublicKey, record: &Deletion) -> bool {

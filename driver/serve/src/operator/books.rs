@@ -1,29 +1,31 @@
 //! Keeps the registry of accounts and the resolver's directory the same.
+//!
+//! Invariant: while the directory lacks a change that the registry has, [`Books::storage_fault`] says so.
+
+mod loading;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
+use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use jetwake::Time;
 use jetwake_auth::{Account, Change, Deletion, PublicKey, Registry, Source};
 
 use super::directory::Directory;
 use crate::LOG;
-use crate::config::operator::{FullResolver, OperatorMode, RESOLVER};
-use crate::error::ServeError;
+use crate::config::operator::{FullResolver, OperatorMode};
 use crate::shared::wall_clock;
 
 pub(super) type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
-
-/// A file whose time is less than this after 1970 has lost its stamp, as in some container images.
-const EARLIEST_STAMP: Duration = Duration::from_hours(40 * 365 * 24);
 
 /// What a directory has yet to get of one account.
 #[derive(Default)]
 struct Unsaved {
     jwt: Option<(String, Time)>,
     deletion: Option<Deletion>,
+    /// The error of the last attempt to write it.
+    fault: String,
 }
 
 pub(crate) struct Books {
@@ -33,63 +35,15 @@ pub(crate) struct Books {
     pub(super) changed: Vec<PublicKey>,
     /// A change applies even if the disk fails, because it may be a revocation.
     unsaved: BTreeMap<PublicKey, Unsaved>,
-}
-
-fn unusable(error: impl ToString) -> ServeError {
-    ServeError::setting(RESOLVER, error.to_string())
+    /// The accounts whose file a reload has found missing or outdated. The registry keeps no JWT's text.
+    lost: BTreeSet<PublicKey>,
+    /// The last JWT, with its stamp, of each account that a reload has removed. A later one may add it again.
+    withdrawn: BTreeMap<PublicKey, (Arc<Account>, Time)>,
+    /// The position of each account in `resolver_preload`.
+    preloaded: BTreeMap<PublicKey, usize>,
 }
 
 impl Books {
-    /// Reads the directory, and changes nothing. An invalid JWT only keeps its own account out.
-    pub(crate) fn read(mode: &OperatorMode) -> Result<Self, ServeError> {
-        let mut registry = Registry::new(mode.trust.clone());
-        if let Some(directory) = mode.full.as_ref().map(Directory) {
-            let listing = directory.list().map_err(unusable)?;
-            // A JWT that is there but unusable may have revoked some of those users.
-            if mode.trust.system_account.is_some_and(|key| !listing.jwts.contains(&key)) {
-                registry.await_system_account();
-            }
-            for (key, record) in directory.deletions(&listing).map_err(unusable)? {
-                registry.apply(Change::Delete(key, record));
-            }
-            for key in listing.jwts {
-                if let Err(why) = load(&mut registry, &directory, key) {
-                    tracing::warn!(target: LOG, "account {key} is left out until its JWT is pushed again: {why}");
-                }
-            }
-        }
-        Ok(Self {
-            mode: mode.clone(),
-            registry: Arc::new(registry),
-            changed: Vec::new(),
-            unsaved: BTreeMap::new(),
-        })
-    }
-
-    /// Reads the directory, and adds the preloaded JWTs that are newer than its own.
-    pub(crate) fn open(mode: &OperatorMode) -> Result<Self, ServeError> {
-        mode.full.iter().try_for_each(|full| Directory(full).create()).map_err(unusable)?;
-        let mut books = Self::read(mode)?;
-        for preload in mode.preload.iter() {
-            let planned = Account::decode(&preload.jwt).and_then(|account| {
-                books.registry.plan_update(wall_clock(), account, Source::Undated)
-            });
-            match planned {
-                Ok(Some(change)) => books.commit(change, &preload.jwt).map_err(unusable)?,
-                Ok(None) => {}
-                Err(why) => {
-                    tracing::warn!(target: LOG, "{}: the account is left out: {why}", preload.place)
-                }
-            }
-        }
-        if let Some(key) =
-            mode.trust.system_account.filter(|key| books.registry.account(*key).is_none())
-        {
-            tracing::warn!(target: LOG, "the system account {key} has no usable JWT here: add it to resolver_preload, or push it");
-        }
-        Ok(books)
-    }
-
     /// Warns of the accounts in nats-server's store whose streams no client could use.
     pub(super) fn warn_of_streams_without_account<'a>(
         &self,
@@ -106,6 +60,11 @@ impl Books {
         self.mode.full.as_ref()
     }
 
+    /// An account's JWT in the configuration.
+    fn preloaded_jwt(&self, key: PublicKey) -> Option<&str> {
+        Some(&self.mode.preload[*self.preloaded.get(&key)?].jwt)
+    }
+
     fn commit(&mut self, change: Change, jwt: &str) -> Outcome<()> {
         let is_new =
             matches!(change, Change::Update(..)) && self.registry.account(change.key()).is_none();
@@ -119,15 +78,36 @@ impl Books {
             Change::Update(_, stamp) => unsaved.jwt = Some((jwt.into(), *stamp)),
             Change::Delete(_, record) => unsaved.deletion = Some(record.clone()),
         }
+        let is_update = matches!(change, Change::Update(..));
         self.changed.push(key);
         Arc::make_mut(&mut self.registry).apply(change);
+        if is_update || self.registry.is_deleted(key) {
+            self.lost.remove(&key);
+        }
         self.save(key)
-            .map_err(|why| format!("the change applies, but a restart would undo it: {why}").into())
     }
 
-    /// Writes an account's changes. A crash between the steps leaves a deleted account deleted.
-    fn save(&mut self, key: PublicKey) -> std::io::Result<()> {
-        if let (Some(directory), Some(Unsaved { jwt, deletion })) =
+    /// Notes a JWT for the directory, if it is the present one of an account whose file is lost.
+    fn restore(&mut self, key: PublicKey, jwt: &str) {
+        if self.registry.has_jwt(key, jwt) && self.lost.remove(&key) {
+            let stamp = self.registry.stamp_of(key);
+            self.unsaved.entry(key).or_default().jwt = stamp.map(|stamp| (jwt.into(), stamp));
+        }
+    }
+
+    /// Writes what the directory lacks of an account.
+    fn save(&mut self, key: PublicKey) -> Outcome<()> {
+        let Err(why) = self.write(key) else {
+            self.unsaved.remove(&key);
+            return Ok(());
+        };
+        self.unsaved.entry(key).or_default().fault = why.to_string();
+        Err(format!("the change applies, but a restart would undo it: {why}").into())
+    }
+
+    /// A crash between the steps leaves a deleted account deleted.
+    fn write(&self, key: PublicKey) -> io::Result<()> {
+        if let (Some(directory), Some(Unsaved { jwt, deletion, .. })) =
             (self.full().map(Directory), self.unsaved.get(&key))
         {
             deletion.iter().try_for_each(|record| directory.store_deletion(key, record))?;
@@ -137,17 +117,32 @@ impl Books {
                 None => {}
             }
         }
-        self.unsaved.remove(&key);
         Ok(())
     }
 
-    /// Tries again to write the changes that the directory lacks.
-    pub(crate) fn save_all(&mut self) -> Result<(), ServeError> {
-        while let Some(key) = self.unsaved.keys().next().copied() {
-            self.save(key)
-                .map_err(|why| unusable(format!("its directory lacks a change: {why}")))?;
+    /// Whether the directory lacks a change that this server can write again.
+    pub(super) fn has_unsaved(&self) -> bool {
+        !self.unsaved.is_empty()
+    }
+
+    /// Tries again to write those changes.
+    pub(super) fn save_all(&mut self) {
+        for key in Vec::from_iter(self.unsaved.keys().copied()) {
+            if self.save(key).is_ok() {
+                tracing::info!(target: LOG, "account {key}: its change is stored now");
+            }
         }
-        Ok(())
+    }
+
+    /// The cause and the remedy, if a restart would undo a change.
+    pub(super) fn storage_fault(&self) -> Option<String> {
+        let cause = if let Some(Unsaved { fault, .. }) = self.unsaved.values().next() {
+            format!("{fault}: make the directory writable, or free space on its disk")
+        } else {
+            let path = Directory(self.full()?).jwt_path(*self.lost.first()?);
+            format!("{} is missing or outdated: push the account again", path.display())
+        };
+        Some(format!("its directory lacks a change, which a restart would undo: {cause}"))
     }
 
     /// Takes the JWT that a client has pushed. Returns the message for that client.
@@ -166,12 +161,14 @@ impl Books {
         {
             self.commit(change, jwt)?;
         }
+        self.restore(key, jwt);
         self.save(key)?;
-        Ok(match self.registry.is_deleted(key) {
-            true => {
-                "jwt update skipped: the account is deleted, and only a changed JWT restores it"
-            }
-            false => "jwt updated",
+        Ok(if self.registry.is_deleted(key) {
+            "jwt update skipped: the account is deleted, and only a changed JWT restores it"
+        } else if self.full().is_none() && self.preloaded_jwt(key) != Some(jwt) {
+            "jwt updated, but a restart undoes that: also put the JWT into resolver_preload"
+        } else {
+            "jwt updated"
         })
     }
 
@@ -226,22 +223,4 @@ impl Books {
         // A file that has been replaced since the last reload must not get the old one's stamp.
         read.ok().map(|(jwt, _)| jwt).filter(|jwt| self.registry.has_jwt(key, jwt))
     }
-}
-
-fn load(registry: &mut Registry, directory: &Directory<'_>, key: PublicKey) -> Outcome<()> {
-    let (jwt, stamp) = directory.jwt(key)?;
-    let source =
-        if stamp < Time::ZERO + EARLIEST_STAMP { Source::Undated } else { Source::Store(stamp) };
-    let about_file =
-        |why: &dyn std::fmt::Display| format!("{}: {why}", directory.jwt_path(key).display());
-    let account = Account::decode(&jwt).map_err(|why| about_file(&why))?;
-    if account.key() != key {
-        return Err(about_file(&"found the JWT of another account").into());
-    }
-    if let Some(change) =
-        registry.plan_update(wall_clock(), account, source).map_err(|why| about_file(&why))?
-    {
-        registry.apply(change);
-    }
-    Ok(())
 }

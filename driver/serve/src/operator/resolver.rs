@@ -130,9 +130,6 @@ fn handle_all(
     lines: &[(PublicKey, String)],
 ) -> (Vec<(String, String)>, bool) {
     let (mut office, mut responses) = (authority.office(), Vec::new());
-    if let Err(why) = office.books.save_all() {
-        shared.refused_claims.log(why);
-    }
     let mut desk = Desk { shared, books: &mut office.books };
     for request in requests {
         let payloads = desk.handle(request);
@@ -149,6 +146,7 @@ fn handle_all(
     if has_changed {
         authority.publish(shared, &mut office);
     }
+    authority.report_storage(&office.books);
     (responses, has_changed)
 }
 

@@ -22,6 +22,7 @@ use crate::shared::{Shared, State};
 pub(crate) struct Roster {
     /// `None` while the server has no backend, or replaces it.
     backend: Option<Backend>,
+    system_account: String,
     streams: Streams,
     subjects: Subjects,
     notices: Faults,
@@ -31,7 +32,6 @@ struct Backend {
     jetstream: Option<JetStream>,
     /// Whether this server's clients can reach JetStream, here or on another server.
     reaches_jetstream: bool,
-    system_account: String,
     monitoring: Monitoring,
 }
 
@@ -66,15 +66,16 @@ impl Roster {
     pub(crate) fn configure(&mut self, config: &Config, monitoring: &Monitoring) {
         self.streams.enabled = None;
         self.subjects.due = Some(Time::ZERO);
+        self.system_account = config.system_account_name().into();
         self.backend = Some(Backend {
             jetstream: config.jetstream.clone(),
             reaches_jetstream: config.jetstream.is_some() || config.is_clustered(),
-            system_account: config.system_account_name().into(),
             monitoring: monitoring.clone(),
         });
     }
 
     /// Numbers no account until the next [`configure`](Self::configure), because a new node starts anew.
+    /// Exports, imports and limits still follow each change.
     pub(crate) fn pause(&mut self) {
         self.backend = None;
     }
@@ -86,8 +87,7 @@ impl Roster {
         let to_check = changed.iter().copied().chain(lapsed.iter().map(|account| account.key()));
         let mut update =
             Update { changed: to_check.map(|key| key.to_string()).collect(), ..Update::default() };
-        let Some(backend) = &self.backend else { return update };
-        update.sharing = self.subjects.follow(now, registry, &changed, &backend.system_account);
+        update.sharing = self.subjects.follow(now, registry, &changed, &self.system_account);
         let mut notices: BTreeSet<_> = registry
             .operator_faults(now)
             .map(|cause| format!("{cause}, and reload; until then, its accounts admit no client"))
@@ -105,7 +105,12 @@ impl Roster {
             update.leaf_limits.extend(account.max_leaves().map(|most| (key.to_string(), most)));
         }
         self.notices.replace(notices);
-        self.streams.follow(shared, backend, &valid, &mut update);
+        if let Some(backend) = &self.backend {
+            let is_application =
+                |account: &&jetwake_auth::Account| account.key().to_string() != self.system_account;
+            let applications: Vec<_> = valid.into_iter().filter(is_application).collect();
+            self.streams.follow(shared, backend, &applications, &mut update);
+        }
         update
     }
 }
@@ -167,7 +172,7 @@ impl Streams {
         &mut self,
         shared: &Shared,
         backend: &Backend,
-        valid: &[&jetwake_auth::Account],
+        applications: &[&jetwake_auth::Account],
         update: &mut Update,
     ) {
         let mut numbered = shared.with(|state| state.router.identity().accounts.clone());
@@ -176,8 +181,8 @@ impl Streams {
         let is_importing = *shared.importing.borrow();
         let (mut enabled, mut without, mut faults) = (Vec::new(), Vec::new(), BTreeSet::new());
         let mut has_new_limits = false;
-        let named = valid.iter().map(|account| (account.key().to_string(), account));
-        for (name, account) in named.filter(|(name, _)| *name != backend.system_account) {
+        for account in applications {
+            let name = account.key().to_string();
             let mut limits = account.jetstream().filter(|_| backend.reaches_jetstream);
             if limits.is_some() && !has_number.contains(&name) {
                 if numbered.len() < AccountOptions::MAX_COUNT {
@@ -219,10 +224,10 @@ impl Update {
         let router = &mut state.router;
         if let Some((with, without)) = self.names {
             Tenancy(router).set_accounts(with, without);
-            let limits = self.connection_limits.iter().map(|(name, most)| (&**name, *most));
-            Tenancy(router).limit_connections(limits);
-            Leafnodes(router).limit(self.leaf_limits.iter().map(|(name, most)| (&**name, *most)));
         }
+        let limits = self.connection_limits.iter().map(|(name, most)| (&**name, *most));
+        Tenancy(router).limit_connections(limits);
+        Leafnodes(router).limit(self.leaf_limits.iter().map(|(name, most)| (&**name, *most)));
         if let Some(sharing) = self.sharing {
             sharing.apply(router);
         }

@@ -9,7 +9,6 @@ use crate::config::Config;
 use crate::error::ServeError;
 use crate::import::Importer;
 use crate::login::Gate;
-use crate::operator::Books;
 use crate::reload::{
     account_events, check_same_identities, check_stays_closed, needing_restart, node_events,
     preventing_switch,
@@ -45,8 +44,10 @@ impl Server {
         // No push may come between this reading of the accounts and its effect.
         let mut office =
             self.shared.authority.as_ref().map(|authority| (authority, authority.office()));
-        office.iter_mut().try_for_each(|(_, office)| office.books.save_all())?;
-        let books = config.operator.as_ref().map(Books::open).transpose()?;
+        let books = match office.as_mut().zip(config.operator.as_ref()) {
+            Some(((_, office), mode)) => Some(office.books.reload(mode)?),
+            None => None,
+        };
         let identity = self.shared.with(|state| state.router.identity().clone());
         let (mut identity, limits) = self.addresses.describe(config, &gate, identity)?;
         // Other servers may still publish to a removed account, so it keeps its limits.
@@ -155,9 +156,10 @@ impl Server {
             self.shared.authority.as_ref().zip(config.operator.as_ref())
         {
             let mut office = authority.office();
-            office.books.save_all()?;
-            office.books = Books::open(mode)?;
+            office.books = office.books.reload(mode)?;
             office.roster.pause();
+            // The old backend may take seconds to stop, and a revocation must not wait for that.
+            authority.publish(&self.shared, &mut office);
         }
         let served = self.shared.with(|state| state.router.identity().accounts.clone());
         self.backend.stop(&self.shared).await;
