@@ -232,10 +232,12 @@ impl Config {
         Self { store_dir: Some(dir.into()), ..Self::in_memory() }
     }
 
-    /// Serves monitoring on this port of the host for clients, unless a file has named another.
+    /// Serves monitoring on this port of the host that a file has named for it. The default is `127.0.0.1`,
+    /// or with [`nats_defaults`](Self::nats_defaults) the host for clients.
     pub fn set_http_port(&mut self, port: u16) {
-        let host = self.http_host.as_ref().unwrap_or(&self.host);
-        (self.http, self.http_port) = (Some(host_and_port(host, port)), Some(port));
+        let default = if self.nats_defaults { &self.host } else { "127.0.0.1" };
+        self.http = Some(host_and_port(self.http_host.as_deref().unwrap_or(default), port));
+        self.http_port = Some(port);
     }
 
     /// Turns JetStream on, with the settings that a file has given while it left JetStream off.
@@ -252,12 +254,14 @@ impl Config {
         self.jetstream.as_mut().unwrap_or_else(|| self.idle_jetstream.get_or_insert_default())
     }
 
-    /// Sets the host for clients, and for monitoring unless that has its own.
+    /// Sets the host for clients, and for monitoring if that [follows it](Self::set_http_port).
     pub fn set_host(&mut self, host: &str) {
         let follows =
             self.http_port.filter(|port| self.http == Some(host_and_port(&self.host, *port)));
         self.host = host.into();
-        follows.into_iter().for_each(|port| self.set_http_port(port));
+        if let Some(port) = follows {
+            self.set_http_port(port);
+        }
     }
 
     /// Sets the only login, as a flag does. It keeps the permissions of the one that it replaces.

@@ -104,6 +104,32 @@ async fn a_flag_keeps_what_else_the_file_says_of_its_subject() {
 }
 
 #[tokio::test]
+async fn monitoring_listens_on_loopback_unless_its_setting_or_nats_servers_defaults_say_otherwise()
+{
+    // Each has the keys and the flag for monitoring, whether the defaults are nats-server's, and the host.
+    for (keys, flag, defaults, expected) in [
+        ("http_port: -1", None, false, "127.0.0.1"),
+        ("http: ':-1'", None, false, "127.0.0.1"),
+        ("", Some("-1"), false, "127.0.0.1"),
+        ("http: '127.0.0.3:-1'", None, false, "127.0.0.3"),
+        ("http: '127.0.0.3:1'", Some("-1"), false, "127.0.0.3"),
+        ("http: '127.0.0.3:1'", Some("127.0.0.4:-1"), false, "127.0.0.4"),
+        ("http_port: -1", None, true, "127.0.0.2"),
+        ("", Some("-1"), true, "127.0.0.2"),
+    ] {
+        let mut servers = Servers::new();
+        let conf = servers.file(0, "conf");
+        std::fs::write(&conf, format!("listen: '127.0.0.2:-1'\n{keys}")).unwrap();
+        let mut command =
+            jetwake(&["serve", "--until-stdin-closes", "--in-memory", "-c", utf8(&conf)]);
+        command.env("JETWAKE_NATS_DEFAULTS", defaults.to_string());
+        servers.launch(0, command.args(flag.into_iter().flat_map(|address| ["-m", address])));
+        servers.logs(0, "Server is ready").await;
+        assert_contains(servers.log(0), &format!("/metrics on http://{expected}:"));
+    }
+}
+
+#[tokio::test]
 async fn a_change_of_defaults_hides_no_data() {
     let mut servers = Servers::new();
     servers.configure(0, "");

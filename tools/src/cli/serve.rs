@@ -27,8 +27,8 @@ use crate::settings::Span;
 /// once. A flag overrides the configuration file. It stops on SIGINT and SIGTERM, reloads users,
 /// limits and certificates on SIGHUP, reopens its log on SIGUSR1, and enters lame duck mode on SIGUSR2.
 ///
-/// JETWAKE_NATS_DEFAULTS=true selects nats-server's defaults: it listens on 0.0.0.0, requires neither
-/// logins nor TLS between servers, and stores its data in $TMPDIR/nats.
+/// JETWAKE_NATS_DEFAULTS=true selects nats-server's defaults: it listens on 0.0.0.0, also for
+/// monitoring, requires neither logins nor TLS between servers, and stores its data in $TMPDIR/nats.
 #[derive(Args)]
 #[command(after_help = EXAMPLE, args_override_self = true)]
 pub(super) struct ServeArguments {
@@ -52,9 +52,10 @@ pub(super) struct ServeArguments {
     #[arg(short, long, allow_negative_numbers = true, value_parser = port)]
     port: Option<Port>,
 
-    /// The port for monitoring over HTTP, on the same host unless the file names one; -1 selects a free one, and 0 none.
-    #[arg(short = 'm', long, alias = "http_port", value_name = "PORT", allow_negative_numbers = true, value_parser = port)]
-    http_port: Option<Port>,
+    /// The port for monitoring over HTTP; -1 selects a free one, and 0 none. It needs no login, so its host
+    /// is 127.0.0.1 unless this flag or the file's `http` names another.
+    #[arg(short = 'm', long, alias = "http_port", value_name = "[HOST:]PORT", allow_negative_numbers = true, value_parser = monitor)]
+    http_port: Option<Monitor>,
 
     /// The data directory [default: ~/.local/share/jetwake/NAME]
     #[arg(long, aliases = ["sd", "store_dir"], value_name = "DIR")]
@@ -195,6 +196,18 @@ fn port(text: &str) -> Result<Port, String> {
     }
 }
 
+/// The address for monitoring.
+#[derive(Clone)]
+struct Monitor {
+    host: Option<String>,
+    port: Port,
+}
+
+fn monitor(text: &str) -> Result<Monitor, String> {
+    let (host, number) = text.rsplit_once(':').unwrap_or(("", text));
+    Ok(Monitor { host: (!host.is_empty()).then(|| host.into()), port: port(number)? })
+}
+
 impl ServeArguments {
     /// Combines the configuration file with the flags.
     pub(super) fn load(&self) -> Result<Config, Failure> {
@@ -218,9 +231,12 @@ impl ServeArguments {
         };
         config.server_name =
             self.name.clone().filter(|it| !it.is_empty()).unwrap_or(config.server_name);
-        match self.http_port {
-            Some(Port::Number(0)) => config.http = None,
-            Some(port) => config.set_http_port(port.to_bind()),
+        match &self.http_port {
+            Some(Monitor { port: Port::Number(0), .. }) => config.http = None,
+            Some(Monitor { host: Some(host), port }) => {
+                config.http = Some(format!("{host}:{}", port.to_bind()));
+            }
+            Some(Monitor { host: None, port }) => config.set_http_port(port.to_bind()),
             None => {}
         }
         if self.jetstream {
