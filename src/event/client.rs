@@ -143,4 +143,7 @@ pub enum ClientEvent {
     /// account's [quota](Self::Quotas). It can create only streams that have a tier, and its other
     /// streams keep their messages but take no more.
     Tiers(Vec<(String, Vec<Tier>)>),
+    /// Whether the global account has JetStream only while the meta group has a stream of it. Without one,
+    /// its API requests get error 10039, except those of operators and of an [import](Self::Importing).
+    GlobalNeedsStream(bool),
 }

@@ -143,6 +143,8 @@ pub(crate) struct ClientLink {
     pub(crate) leaf: bool,
     /// See [`ClientEvent::Importing`](crate::event::ClientEvent::Importing).
     pub(crate) is_importing: bool,
+    /// See [`ClientEvent::GlobalNeedsStream`](crate::event::ClientEvent::GlobalNeedsStream).
+    pub(crate) global_needs_stream: bool,
     /// `$JS.<domain>.API.`; empty without a domain.
     domain_api: Bytes,
     /// The server's limit; `None` while there is no connection.

@@ -108,6 +108,7 @@ impl JetStream {
                 self.parts.delivery.renew_subjects();
             }
             ClientEvent::TrafficAccount(name) => groups.out.traffic_account = name,
+            ClientEvent::GlobalNeedsStream(needs) => groups.out.clients.global_needs_stream = needs,
             ClientEvent::ServeAccounts(_)
             | ClientEvent::EnabledAccounts(_)
             | ClientEvent::Quotas(_)

@@ -118,9 +118,8 @@ impl Backend {
                 config: node,
                 in_memory: config.store_dir.is_none(),
                 domain: config.domain.clone(),
-                is_standalone: config.is_standalone(),
             };
-            Self::start_node(shared, parts, config.system_account_name().into(), reports).await
+            Self::start_node(shared, parts, config, reports).await
         } else if config.is_clustered() {
             let config = config.clone();
             let run = move |guard, started, stop| {
@@ -137,10 +136,10 @@ impl Backend {
     async fn start_node(
         shared: &Arc<Shared>,
         parts: NodeParts,
-        traffic_account: String,
+        config: &Config,
         reports: Reports,
     ) -> Result<Self, ServeError> {
-        let is_standalone = parts.is_standalone;
+        let is_standalone = config.is_standalone();
         shared.with(|state| {
             let identity = state.router.identity();
             let first = [
@@ -148,7 +147,8 @@ impl Backend {
                 enabled(identity.accounts.clone()),
                 ClientEvent::CanHold,
                 ClientEvent::DeferCommits,
-                ClientEvent::TrafficAccount(traffic_account),
+                ClientEvent::TrafficAccount(config.system_account_name().into()),
+                ClientEvent::GlobalNeedsStream(config.global_needs_stream),
             ];
             state.settings.splice(
                 ..0,
@@ -210,7 +210,6 @@ struct NodeParts {
     monitor: Monitor,
     in_memory: bool,
     domain: String,
-    is_standalone: bool,
 }
 
 impl NodeParts {
@@ -221,7 +220,7 @@ impl NodeParts {
         started: Started<(Reloader, Option<Routes>)>,
         mut stop: oneshot::Receiver<()>,
     ) -> Result<(), ServeError> {
-        let Self { config, link, monitor, in_memory, domain, .. } = self;
+        let Self { config, link, monitor, in_memory, domain } = self;
         let (is_alone, mut routes) = (config.routing.is_none(), None);
         let attach = Box::new(|transport: &mut Transport| {
             transport.serve_local(Box::new(link));

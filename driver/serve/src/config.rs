@@ -139,6 +139,11 @@ pub struct Config {
     pub(crate) leaves: leaves::Leaves,
     /// The name of the system account, if a file has it among its accounts.
     pub(crate) system_account: Option<String>,
+    /// Whether the global account has JetStream only while it has a stream. That holds if a file has other
+    /// accounts for applications, and does not list the global one.
+    pub(crate) global_needs_stream: bool,
+    /// Set in the view of another listener, if the standard one [reserves them](Self::reserves_operations).
+    pub(crate) are_operations_reserved: bool,
     /// The limits that a file sets on the clients of accounts, by name.
     pub(crate) client_limits: BTreeMap<String, access::ClientLimits>,
     /// The service to which a file delegates logins, if any.
@@ -216,6 +221,8 @@ impl Config {
             idle_jetstream: None,
             leaves: leaves::Leaves::default(),
             system_account: None,
+            global_needs_stream: false,
+            are_operations_reserved: false,
             client_limits: BTreeMap::new(),
             auth_callout: None,
             algorithms: AllowedAlgorithms::default(),
@@ -306,7 +313,9 @@ impl Config {
 
     /// Whether only the users of the system account may operate the servers, even if there are no users.
     pub(crate) fn reserves_operations(&self) -> bool {
-        self.nats_defaults || self.tls.as_ref().is_some_and(ClientTls::verifies)
+        self.nats_defaults
+            || self.are_operations_reserved
+            || self.tls.as_ref().is_some_and(ClientTls::verifies)
     }
 
     pub(crate) fn system_account_name(&self) -> &str {

@@ -198,8 +198,11 @@ pub(crate) fn node_events(
     node: &ServerConfig,
     identity: &Identity,
 ) -> Vec<ClientEvent> {
-    let mut events =
-        vec![system_account(identity), ClientEvent::MaxMessage(node.settings.limits.message)];
+    let mut events = vec![
+        system_account(identity),
+        ClientEvent::MaxMessage(node.settings.limits.message),
+        ClientEvent::GlobalNeedsStream(new.global_needs_stream),
+    ];
     events.extend(new.jetstream.iter().map(|it| server_limits(it, node)));
     let has_long_acks =
         |config: &Config| config.jetstream.as_ref().is_some_and(|it| it.js_ack_fc_v2);

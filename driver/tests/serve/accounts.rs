@@ -126,6 +126,71 @@ async fn streams_from_before_the_first_account_are_reported_and_reached_as_the_g
 }
 
 #[tokio::test]
+async fn beside_other_accounts_the_global_one_has_jetstream_only_while_it_has_a_stream() {
+    const DISABLED: u64 = 10039;
+    let alone = "authorization { users: [{ user: g, password: p }] }\n";
+    let (beside, mut servers) = (format!("{alone}{ACCOUNTS}"), Servers::new());
+    let routes = [0, 1].map(|at| format!("n{at}={}", servers.ports.address(6 + at))).join(",");
+    let flags = ["--routes", &routes, "--insecure-plaintext", "--threads", "2"];
+    for index in 0..2 {
+        servers.start(index, &beside, &flags).await;
+    }
+    create_orders(&login(&servers, 0, "a").await, 2).await;
+    let clients = [login(&servers, 0, "g").await, login(&servers, 1, "g").await];
+    let errors = async |subject: &str, body: &str| {
+        let mut codes = Vec::new();
+        for client in &clients {
+            codes.push(api(client, subject, body).await["error"]["err_code"].as_u64());
+        }
+        codes
+    };
+    let reload = async |text: &str| {
+        for index in 0..2 {
+            let count = || servers.log(index).matches("Reloaded server").count();
+            let before = count();
+            servers.configure(index, text);
+            servers.process(index).signal(Signal::HUP);
+            eventually("the reload", async || count() > before).await;
+        }
+    };
+    let second = r#"{"name":"SECOND"}"#;
+    for (subject, body) in
+        [("INFO", ""), ("STREAM.INFO.SECOND", ""), ("STREAM.CREATE.SECOND", second)]
+    {
+        assert_eq!(errors(subject, body).await, [Some(DISABLED); 2], "{subject}");
+    }
+
+    for text in [alone.into(), beside.replace("CORE {", "$G {}, CORE {")] {
+        reload(&text).await;
+        assert_eq!(errors("INFO", "").await, [None; 2], "{text}");
+    }
+    // Only one server stores it.
+    create_orders(&clients[0], 1).await;
+    reload(&beside).await;
+    assert_eq!(errors("STREAM.INFO.ORDERS", "").await, [None; 2]);
+    assert_eq!(errors("STREAM.CREATE.SECOND", second).await, [None; 2]);
+    for name in ["ORDERS", "SECOND"] {
+        assert_eq!(api(&clients[0], &format!("STREAM.DELETE.{name}"), "").await["success"], true);
+    }
+    assert_eq!(errors("STREAM.CREATE.SECOND", second).await, [Some(DISABLED); 2]);
+    let operator = login(&servers, 0, "operator").await;
+    assert_eq!(api(&operator, "META.LEADER.STEPDOWN", "").await["success"], true);
+}
+
+#[tokio::test]
+async fn a_stream_of_the_global_account_stays_in_use_after_a_start_with_other_accounts() {
+    let (alone, mut servers) =
+        ("authorization { users: [{ user: g, password: p }] }\n", Servers::new());
+    servers.start(0, alone, &[]).await;
+    create_orders(&login(&servers, 0, "g").await, 1).await;
+    servers.stop(0);
+    servers.start(0, &format!("{alone}{ACCOUNTS}"), &[]).await;
+    let context = jetstream::new(login(&servers, 0, "g").await);
+    context.get_stream("ORDERS").await.unwrap();
+    assert_eq!(context.publish("orders.new", "x".into()).await.unwrap().await.unwrap().sequence, 1);
+}
+
+#[tokio::test]
 async fn the_schedules_of_a_removed_account_wait_for_its_return() {
     let without = ACCOUNTS.replace(" A {", " OTHER {");
     for restarts in [false, true] {

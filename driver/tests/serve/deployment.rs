@@ -337,7 +337,7 @@ fn a_test_warns_of_users_beside_the_accounts() {
         let ended =
             jetwake(&["serve", "-t", "--in-memory", "-c", utf8(&servers.file(0, "conf"))]).run();
         ended.succeeds();
-        assert_eq!(ended.printed().contains("nats-server gives them none"), warns);
+        assert_eq!(ended.printed().contains("only while their account has a stream"), warns);
     }
 }
 

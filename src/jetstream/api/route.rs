@@ -197,6 +197,14 @@ pub(crate) fn subscribe_to_api(groups: &mut Groups, link: &Link) {
     groups.out.set_client_subscriptions(Route::Api, subjects.iter().map(subscription).collect());
 }
 
+/// Whether this is the link of a global account that may not begin to use JetStream.
+fn lacks_jetstream(groups: &Groups, link: &Link) -> bool {
+    let clients = &groups.out.clients;
+    let is_restricted = link.number == 0 && clients.global_needs_stream && !clients.is_importing;
+    is_restricted
+        && groups.assignments().is_some_and(|all| all.of_account(&link.account).next().is_none())
+}
+
 /// The error for a request that this cluster does not serve, whatever its payload.
 fn refusal_here(groups: &Groups, parts: &Parts, call: Call<'_>) -> Option<ApiError> {
     use ResponseType as T;
@@ -231,6 +239,9 @@ fn refusal_here(groups: &Groups, parts: &Parts, call: Call<'_>) -> Option<ApiErr
         _ if !call.account.is_empty() && call.account != parts.link.account => ApiError::NO_ACCOUNT,
         _ if of_servers && parts.link.number > 0 => {
             bad_request("only the clients of the global account may administer the servers")
+        }
+        _ if !of_servers && lacks_jetstream(groups, &parts.link) => {
+            ApiError::NOT_ENABLED_FOR_ACCOUNT
         }
         _ if parts.transfers.is_being_restored(&parts.link, stream)
             && !of_meta

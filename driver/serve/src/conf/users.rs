@@ -82,6 +82,7 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
         return Err(system.error("there is no such account"));
     }
     config.system_account = has_system.then(|| system_name.clone());
+    config.global_needs_stream = names.len() > usize::from(has_system) && !names.contains(GLOBAL);
     config.open_application_account =
         names.len() == usize::from(has_system) && authorization.is_none();
     top.set("no_auth_user", &mut config.no_auth_user, |it| {

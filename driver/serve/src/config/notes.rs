@@ -2,7 +2,7 @@
 
 use jetwake_router::Role;
 
-use super::{Config, MAX_STORED_PAYLOAD, is_loopback};
+use super::{Config, GLOBAL, MAX_STORED_PAYLOAD, is_loopback};
 use crate::LOG;
 
 /// The end of a refusal that nats-server's defaults lift.
@@ -31,7 +31,7 @@ impl Config {
     /// Logs the settings that have no effect, and warns of each way in without credentials.
     pub fn log_notes(&self) {
         let warnings = self.open_doors().into_iter().chain(self.payload_warning());
-        let warnings = warnings.chain(self.callout_warnings());
+        let warnings = warnings.chain(self.callout_warnings()).chain(self.global_warning());
         let notes = self.notes.iter().cloned().chain(self.way_to_operate().map(Note::Info));
         for note in notes.chain(warnings.map(Note::Warning)) {
             match note {
@@ -91,19 +91,6 @@ impl Config {
         {
             doors.push(format!("monitoring needs no credentials on {http}: any host that reaches the port sees the names of streams and clients"));
         }
-        let is_outside_accounts = |(position, login): (usize, &super::Login)| {
-            let place = self.places.get(&position.to_string());
-            login.role == Role::Application
-                && login.account.is_empty()
-                && place.is_none_or(|it| !it.to_lowercase().contains(": accounts."))
-        };
-        let has_accounts = self.account_names() != (Vec::new(), Vec::new());
-        if self.jetstream.is_some()
-            && has_accounts
-            && self.logins.iter().enumerate().any(is_outside_accounts)
-        {
-            doors.push("the users of `authorization` have JetStream without an account's limits, where nats-server gives them none: move them into `accounts`".into());
-        }
         if self.operator.is_some() && !self.logins.is_empty() {
             doors.push(
                 "a user or token has no effect beside an operator: every client needs a JWT".into(),
@@ -111,6 +98,11 @@ impl Config {
         }
         doors.extend(self.route_warnings());
         doors
+    }
+
+    fn global_warning(&self) -> Option<String> {
+        let has_users = self.logins.iter().any(|login| login.account.is_empty());
+        (self.jetstream.is_some() && self.global_needs_stream && has_users).then(|| format!("beside other accounts, the users of `authorization` have JetStream only while their account has a stream: to give it to them, list {GLOBAL} in `accounts`"))
     }
 
     fn payload_warning(&self) -> Option<String> {
