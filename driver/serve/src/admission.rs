@@ -17,7 +17,7 @@ use crate::{aside, operator};
 const REFUSED: &str = "Authorization Violation";
 /// The reasons for closing a connection without an error, so that the client logs in again.
 const UNAVAILABLE: &str = "Auth Callout Unavailable";
-const OUTDATED: &str = "Login Settings Changed";
+pub(crate) const OUTDATED: &str = "Login Settings Changed";
 
 /// The reason why a login has no admission.
 pub(crate) enum Failure {

@@ -13,7 +13,6 @@ use crate::shared::Shared;
 use crate::socket::{LINGER, Pump, Registered, shut_down};
 use crate::tls::{Proof, Tls};
 use crate::websocket::Framed;
-use crate::websocket::upgrade::Upgraded;
 
 /// The first byte of a TLS handshake.
 const TLS_RECORD: u8 = 0x16;
@@ -79,7 +78,7 @@ async fn serve_tls(
     match tls.accept(stream, deadline).await {
         Ok((stream, proof)) => {
             Pump::new(connection, stream)
-                .run_client(Some(&Evidence { party, proof: Some(proof), cookies: None }))
+                .run_client(Some(&Evidence { party, proof: Some(proof), upgraded: None }))
                 .await;
         }
         Err(why) => connection.refuse(TLS_FAILURE, &why),
@@ -132,15 +131,15 @@ impl Upgrading {
         let upgraded = timeout_at(self.deadline, upgrade).await;
         let upgraded = upgraded.unwrap_or_else(|_| Err("handshake_timeout has passed".into()));
         let connection = self.register(upgraded.as_ref().is_ok_and(|upgraded| upgraded.is_leaf));
-        let Upgraded { cookies, is_leaf } = match upgraded {
+        let upgraded = match upgraded {
             Ok(upgraded) => upgraded,
             Err(why) => {
                 connection.refuse("WebSocket Handshake Failure", &why);
                 return drop(timeout(LINGER, shut_down(&mut stream)).await);
             }
         };
-        let party = if is_leaf { Party::Leaf } else { Party::Client };
-        let evidence = Evidence { party, proof, cookies: Some(cookies) };
+        let party = if upgraded.is_leaf { Party::Leaf } else { Party::Client };
+        let evidence = Evidence { party, proof, upgraded: Some(upgraded) };
         // A reload during the handshakes has not seen this client.
         if let Some(reason) = connection.shared.gate().rejects(&evidence) {
             connection.close(reason);

@@ -1,5 +1,6 @@
 //! Finds the user that a client's credentials name. Upstream: `auth.go`.
 
+pub(crate) mod leaf_user;
 mod leaves;
 
 use std::collections::BTreeMap;
@@ -14,6 +15,7 @@ use jetwake_net::randomness;
 use jetwake_router::{Connect, Role, User};
 use tokio::sync::watch;
 use tokio::time::timeout;
+use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use self::leaves::LeafGates;
 use crate::callout::terms::{Asker, Terms};
@@ -23,8 +25,8 @@ use crate::error::ServeError;
 use crate::secrets::Claim;
 use crate::shared::wall_clock;
 use crate::tls::names::Names;
-use crate::tls::{Proof, Tls};
-use crate::websocket::upgrade::{Cookies, Upgrade};
+use crate::tls::{NOT_PINNED, Proof, Tls, is_pinned};
+use crate::websocket::upgrade::{Upgrade, Upgraded};
 
 /// The settings that decide which clients a listener admits.
 pub(crate) struct Gate {
@@ -68,8 +70,18 @@ pub(crate) enum Party {
     #[default]
     Client,
     Leaf,
-    /// A hub that this server has dialled for this account.
-    Hub(String),
+    Hub(Hub),
+}
+
+/// A hub that this server has dialled.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Hub {
+    /// The local account.
+    pub(crate) account: String,
+    /// The names under which this server has logged in.
+    pub(crate) names: Vec<String>,
+    /// The hub's certificate, if the pins of the listener for leaves apply to it.
+    pub(crate) certificate: Option<CertificateDer<'static>>,
 }
 
 /// What a client has presented in its handshakes.
@@ -79,7 +91,7 @@ pub(crate) struct Evidence {
     /// Present if it uses TLS.
     pub(crate) proof: Option<Proof>,
     /// Present if it uses WebSocket.
-    pub(crate) cookies: Option<Cookies>,
+    pub(crate) upgraded: Option<Upgraded>,
 }
 
 /// Whether certificates select the users. As in nats-server, a single login outside a list keeps
@@ -132,15 +144,18 @@ impl Gate {
     pub(crate) fn new(config: &Config) -> Result<Self, ServeError> {
         let view = config.for_websocket();
         let of_leaves = config.for_leaves().filter(|_| !config.has_leaf_logins());
+        let websocket_tls = view.as_ref().and_then(|view| view.tls.as_ref());
+        let asks_certificates =
+            websocket_tls.is_some_and(|tls| tls.verifies() || tls.verify_optional);
         let listeners = [
             (ConnectionType::Standard, Some(config)),
             (ConnectionType::WebSocket, view.as_ref()),
             (ConnectionType::Leaf, of_leaves.as_ref()),
+            (ConnectionType::WebSocketLeaf, of_leaves.as_ref().filter(|_| asks_certificates)),
         ];
         let mapping = listeners.into_iter().filter(|(_, view)| view.is_some_and(maps_certificates));
         let mapping: &Vec<_> = &mapping.map(|(kind, _)| kind).collect();
         let mut gate = Self::for_listener(config, ConnectionType::Standard, mapping)?;
-        gate.leaves = LeafGates::new(config, mapping)?;
         gate.callout = Terms::new(config).map(Arc::new);
         if config.http_has_tls {
             let refuse = |why: String| config.refuse("https", why);
@@ -163,6 +178,8 @@ impl Gate {
                 upgrade: Upgrade::new(settings).map_err(refuse)?,
             }));
         }
+        let websocket_tls = gate.websocket.as_ref().and_then(|listener| listener.gate.tls.clone());
+        gate.leaves = LeafGates::new(config, mapping, websocket_tls)?;
         Ok(gate)
     }
 
@@ -267,7 +284,7 @@ impl Gate {
     /// The gate of a client's listener.
     pub(crate) fn of(&self, evidence: &Evidence) -> &Self {
         let of_leaves = self.leaves.websocket.as_ref().and_then(|gate| gate.as_deref().ok());
-        let own = match (&evidence.party, evidence.cookies.is_some()) {
+        let own = match (&evidence.party, evidence.upgraded.is_some()) {
             (Party::Leaf, true) => of_leaves,
             (Party::Leaf, false) => self.leaves.standard.as_deref(),
             (_, true) => self.websocket.as_ref().map(|listener| &listener.gate),
@@ -281,13 +298,25 @@ impl Gate {
         evidence.party == Party::Leaf && self.leaves.has_own_logins
     }
 
-    /// The reason why a handshake that was accepted before a reload no longer is, if any.
+    /// The reason why these settings do not accept a connection's handshakes, if any. Those may have
+    /// happened before a reload, or for a leaf at the listener for WebSocket.
     pub(crate) fn rejects(&self, evidence: &Evidence) -> Option<&'static str> {
-        let is_websocket_leaf = evidence.party == Party::Leaf && evidence.cookies.is_some();
-        if is_websocket_leaf && self.leaves.websocket_refusal().is_some() {
-            return Some("Login Settings Changed");
+        if let Party::Hub(Hub { certificate, .. }) = &evidence.party {
+            let pins = self.leaves.settings.pins();
+            return (!is_pinned(pins, Some(certificate.as_ref()?))).then_some(NOT_PINNED);
         }
-        self.of(evidence).tls.as_ref()?.rejects(evidence.proof.as_ref()?)
+        let proof = evidence.proof.as_ref();
+        if let Some(upgraded) = &evidence.upgraded {
+            if !self.websocket.as_ref()?.upgrade.allows(upgraded) {
+                return Some("Origin Not Allowed");
+            }
+            if evidence.party == Party::Leaf
+                && let Some(reason) = self.leaves.rejects_over_websocket(proof)
+            {
+                return Some(reason);
+            }
+        }
+        self.of(evidence).tls.as_ref()?.rejects(proof)
     }
 
     /// Logs the certificates that expire soon: now, after each reload, and daily.

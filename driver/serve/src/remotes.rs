@@ -1,6 +1,7 @@
 //! Keeps a leaf connection to each hub of the configuration. Upstream: `connectToRemoteLeafNode`.
 
 mod dial;
+mod login;
 pub(crate) mod tls;
 pub(crate) mod url;
 
@@ -20,6 +21,7 @@ use crate::config::leaves::RemoteSettings;
 use crate::shared::Shared;
 
 pub(crate) use self::dial::check;
+pub(crate) use self::login::login_names;
 
 /// The time after which the log repeats a failure that lasts.
 const REPEAT: Duration = Duration::from_mins(1);
@@ -68,6 +70,8 @@ struct Remote {
     settings: RemoteSettings,
     /// The addresses in the order of the next attempts.
     turns: Vec<HubUrl>,
+    /// Whether a server of the hub has required TLS. The credentials then go to none without it.
+    has_required_tls: bool,
     /// The last failure that the log has had for each of them, and its time.
     logged: Vec<(HubUrl, String, Instant)>,
 }
@@ -78,15 +82,23 @@ impl Remote {
         if !settings.keeps_order {
             turns.sort_by_cached_key(|_| randomness::draw());
         }
-        Self { shared: Arc::clone(shared), settings: settings.clone(), turns, logged: Vec::new() }
+        Self {
+            shared: Arc::clone(shared),
+            settings: settings.clone(),
+            turns,
+            has_required_tls: false,
+            logged: Vec::new(),
+        }
     }
 
     async fn run(mut self, mut removed: watch::Receiver<()>, accepts: watch::Receiver<bool>) {
         while accepts.has_changed().is_ok() && *accepts.borrow() {
             let url = self.turns[0].clone();
             self.turns.rotate_left(1);
+            let Self { shared, settings, has_required_tls, .. } = &mut self;
             let outcome =
-                Box::pin(dial::attempt(&self.shared, &self.settings, &url, &mut removed)).await;
+                Box::pin(dial::attempt(shared, settings, &url, has_required_tls, &mut removed))
+                    .await;
             let pause = self.follow(&url, outcome);
             tokio::select! {
                 biased;

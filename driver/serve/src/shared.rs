@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use jetwake::Time;
 use jetwake::event::ClientEvent;
-use jetwake_auth::{KeyKind, PublicKey};
-use jetwake_router::{ConnectionId, Leafnodes, Router, User};
+use jetwake_router::{ConnectionId, Leafnodes, Router};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
@@ -148,23 +147,6 @@ impl Shared {
 
     pub(crate) fn gate(&self) -> Arc<Gate> {
         Arc::clone(&self.gate.borrow())
-    }
-
-    /// Whether an account that the configuration names is valid, in operator mode. Any other is.
-    pub(crate) fn honours(&self, account: &str) -> bool {
-        let Some((authority, key)) =
-            self.authority.as_ref().zip(PublicKey::parse(KeyKind::Account, account))
-        else {
-            return true;
-        };
-        let registry = &authority.standing().registry;
-        registry.account(key).is_some_and(|claims| registry.is_valid(wall_clock(), claims))
-    }
-
-    /// The user of a connection to a hub, unless its account is not valid.
-    pub(crate) fn user_of_remote(&self, account: &str) -> Option<Arc<User>> {
-        let gate = self.gate();
-        self.honours(account).then(|| gate.within_account(Arc::new(gate.user_of(account))))
     }
 
     pub(crate) fn with<T>(&self, act: impl FnOnce(&mut State) -> T) -> T {

@@ -21,12 +21,11 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Sleep, sleep, sleep_until, timeout};
 
 use crate::LOG;
-use crate::admission::Admission;
+use crate::admission::{Admission, OUTDATED};
 use crate::drain::{MAX_DRAIN, SHUTDOWN};
 use crate::guests::{Habit, IDLE, OverTcp, Seat};
-use crate::login::{Evidence, Gate, Party};
+use crate::login::{Evidence, Party, leaf_user};
 use crate::remotes::REMOVED;
-use crate::secrets::Claim;
 use crate::shared::{Shared, State};
 
 const READ_BYTES: usize = 64 * 1024;
@@ -77,19 +76,26 @@ impl Registered {
 
     /// Checks the client's credentials, and tells the router the result.
     async fn log_in(self: &Arc<Self>, login: Login, evidence: Option<&Evidence>) {
-        let (Login { mut connect, nonce, current }, none) = (login, Evidence::default());
-        let (gate, evidence) = (self.shared.gate(), evidence.unwrap_or(&none));
-        if let Party::Hub(account) = &evidence.party {
-            return self.admit(self.shared.user_of_remote(account));
-        }
+        let Login { mut connect, nonce, was_admitted } = login;
+        let (gate, none) = (self.shared.gate(), Evidence::default());
+        let evidence = evidence.unwrap_or(&none);
         if let Some(reason) = gate.rejects(evidence) {
             return self.close(reason);
         }
-        if let Some(admission) = self.admission.get() {
-            return admission.apply(self);
+        if let Party::Hub(hub) = &evidence.party {
+            return self.admit(|| leaf_user::of_remote(&self.shared, &hub.account, &hub.names));
         }
-        evidence.cookies.iter().for_each(|cookies| cookies.complete(&mut connect));
-        if self.shared.authority.is_some() && !gate.decides_alone(evidence) {
+        let decides_alone = gate.decides_alone(evidence);
+        match self.admission.get() {
+            Some(_) if decides_alone => return self.close(OUTDATED),
+            Some(admission) => return admission.apply(self),
+            None => {}
+        }
+        // As in nats-server, no cookie stands in for a leaf's credentials.
+        if let (Some(upgraded), Party::Client) = (&evidence.upgraded, &evidence.party) {
+            upgraded.cookies.complete(&mut connect);
+        }
+        if self.shared.authority.is_some() && !decides_alone {
             return Box::pin(Admission::seek(self, &gate, evidence, &connect)).await;
         }
         let verifier = gate.verifier(evidence, &mut connect);
@@ -99,12 +105,10 @@ impl Registered {
             && let Some((user, claim)) = gate.of(evidence).find(&connect, &nonce, proof)
         {
             let key = claim.key();
-            let holds = match claim.check_quickly(verified, self.signed.get().map(|it| &**it)) {
+            let holds = match claim.check_quickly(verified, self.signed.get().map(|key| &**key)) {
                 Some(holds) => holds,
-                None if key.is_none() && current.as_ref() == Some(&*user) => {
-                    self.admit(Some(user));
-                    return self.check_later(claim, &gate);
-                }
+                // A reload may have salted all passwords anew, and their checks take turns.
+                None if was_admitted => claim.check(verified).await,
                 None => match timeout(MAX_CHECK, claim.check(verified)).await {
                     Ok(holds) => holds,
                     Err(_) => return self.close("Too Many Logins"),
@@ -113,36 +117,24 @@ impl Registered {
             if let Some(key) = key.filter(|_| holds) {
                 let _ = self.signed.set(key);
             }
-            admitted = (holds && self.shared.honours(&user.account)).then_some(user);
+            admitted = holds.then_some(user);
         }
         // A configured user that a reload has removed must connect again to become another.
-        if admitted.is_none() && verifier != Verifier::Server && current.is_none() {
+        if admitted.is_none() && verifier != Verifier::Server && !was_admitted {
             return Box::pin(Admission::seek(self, &gate, evidence, &connect)).await;
         }
         if let (None, Some(proof)) = (&admitted, proof) {
             let _ = self.cause.set(proof.describe());
         }
-        self.admit(admitted);
+        match admitted {
+            Some(user) if decides_alone => self.admit(|| leaf_user::of_login(&self.shared, user)),
+            user => self.admit(|| user),
+        }
     }
 
-    /// Checks a changed hash while the client goes on with the rights that it had. A tool that writes the
-    /// configuration may salt the same password anew.
-    fn check_later(self: &Arc<Self>, claim: Claim, gate: &Arc<Gate>) {
-        let (this, gate, shared) =
-            (Arc::downgrade(self), Arc::downgrade(gate), Arc::clone(&self.shared));
-        tokio::spawn(async move {
-            // After a further reload, another check decides.
-            if !claim.check(&shared.verified).await
-                && gate.ptr_eq(&Arc::downgrade(&shared.gate()))
-                && let Some(this) = this.upgrade()
-            {
-                this.admit(None);
-            }
-        });
-    }
-
-    fn admit(&self, user: Option<Arc<User>>) {
-        self.shared.with(|state| state.router.admit(self.shared.now(), self.id, user));
+    /// Gives the router the result of a check, which is computed under the router's lock.
+    fn admit(&self, user: impl FnOnce() -> Option<Arc<User>>) {
+        self.shared.with(|state| state.router.admit(self.shared.now(), self.id, user()));
     }
 
     pub(crate) fn close(&self, reason: &'static str) {
@@ -257,8 +249,8 @@ pub(crate) async fn serve_route(shared: Arc<Shared>, Route { name, stream, input
 struct Login {
     connect: Connect,
     nonce: String,
-    /// The user that it has been until a reload.
-    current: Option<User>,
+    /// Whether this check follows a change of the settings, and not the client's login.
+    was_admitted: bool,
 }
 
 /// The reason why a [`Pump`] stops polling.
@@ -444,10 +436,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Pump<S> {
                 let Some(wants_input) = connection.map(|it| it.wants_input()) else {
                     return (Some(Interruption::Closed), false);
                 };
-                let login = router.take_login(*id).map(|it| Login {
-                    connect: it.connect.clone(),
-                    nonce: it.nonce.clone(),
-                    current: it.user().cloned(),
+                let login = router.take_login(*id).map(|client| Login {
+                    connect: client.connect.clone(),
+                    nonce: client.nonce.clone(),
+                    was_admitted: client.user().is_some(),
                 });
                 (login.map(|login| Interruption::Login(Box::new(login))), wants_input)
             });

@@ -36,6 +36,10 @@ use x509_parser::prelude::{X509Certificate, parse_x509_certificate};
 use crate::aside;
 use crate::config::ClientTls;
 
+/// The reasons for closing a connection.
+pub(crate) const NOT_PINNED: &str = "TLS Certificate Not Pinned";
+const NO_CERTIFICATE: &str = "TLS Certificate Required";
+
 /// Parts of the errors of rustls, each with a remedy.
 const REMEDIES: [(&str, &str); 10] = [
     ("UnknownIssuer", "its CA must be in ca_file, and the client must send any intermediates"),
@@ -330,12 +334,38 @@ impl Tls {
         is_pinned(&self.settings.pinned_certs, proof.chain.first())
     }
 
-    /// The reason to close a connection whose handshake has succeeded with earlier settings, if any.
-    pub(crate) fn rejects(&self, proof: &Proof) -> Option<&'static str> {
-        let is_suspect = self.authorities.as_ref().is_some_and(|it| it.may_revoke(&proof.chain));
-        if is_suspect && self.check_issuers(proof).is_err_and(|why| why == REVOKED) {
-            return Some("TLS Certificate Revoked");
+    /// The reason to close a connection that has begun with earlier settings, if any. One without TLS has
+    /// no proof.
+    pub(crate) fn rejects(&self, proof: Option<&Proof>) -> Option<&'static str> {
+        if proof.is_none() && self.is_optional {
+            return None;
         }
-        (!self.is_pinned(proof)).then_some("TLS Certificate Not Pinned")
+        self.rejects_foreign(proof, false).or_else(|| {
+            let has_certificate = proof.is_some_and(|proof| !proof.chain.is_empty());
+            (self.settings.verifies() && !has_certificate).then_some(NO_CERTIFICATE)
+        })
+    }
+
+    /// The reason to close a connection whose handshake, if any, another listener may have performed.
+    /// The pins and the revocations always apply. The issuers apply only if it `needs_issuer`.
+    pub(crate) fn rejects_foreign(
+        &self,
+        proof: Option<&Proof>,
+        needs_issuer: bool,
+    ) -> Option<&'static str> {
+        let Some(proof) = proof.filter(|proof| !proof.chain.is_empty()) else {
+            let needs_certificate = needs_issuer || !self.settings.pinned_certs.is_empty();
+            return needs_certificate.then_some(NO_CERTIFICATE);
+        };
+        let is_suspect =
+            self.authorities.as_ref().is_some_and(|issuers| issuers.may_revoke(&proof.chain));
+        if is_suspect || needs_issuer {
+            match self.check_issuers(proof) {
+                Err(why) if why == REVOKED => return Some("TLS Certificate Revoked"),
+                Err(_) if needs_issuer => return Some("TLS Certificate Not Trusted"),
+                _ => {}
+            }
+        }
+        (!self.is_pinned(proof)).then_some(NOT_PINNED)
     }
 }

@@ -1,7 +1,9 @@
 //! `jetwake serve` as a hub and as a leaf node, beside nats-servers and beside itself.
 
 mod domains;
+mod hub_tls;
 mod links;
+mod listeners;
 mod logins;
 mod mqtt;
 

@@ -265,6 +265,20 @@ async fn a_new_hash_keeps_the_clients_that_have_its_password_and_closes_the_othe
     assert_eq!(kept.line().await, "PONG");
 }
 
+#[tokio::test]
+async fn a_client_does_nothing_while_its_password_is_checked_against_a_new_hash() {
+    let mut servers = Servers::new();
+    let user = |password| format!("authorization {{ user: a, password: '{password}' }}");
+    servers.start(0, &user("p"), &[]).await;
+    let mut client = Raw::connect(&servers.address(0), r#""user":"a","pass":"p","#, "PING|").await;
+    assert_eq!(client.line().await, "PONG");
+    // At this cost, the check lasts longer than the test takes to send.
+    let hash = "$2a$12$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
+    reload(&servers, &user(hash)).await;
+    client.send("PING|").await;
+    assert_eq!(client.line().await, REFUSED);
+}
+
 #[test]
 fn a_variable_with_only_a_line_end_is_no_empty_token() {
     let servers = Servers::new();

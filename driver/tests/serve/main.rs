@@ -8,6 +8,7 @@ mod callout;
 mod cluster;
 mod deployment;
 mod guests;
+mod leaf_callouts;
 mod operator_mode;
 mod operators;
 mod sharing;

@@ -2,6 +2,8 @@
 
 mod cluster;
 mod issuer;
+mod leaves;
+mod reloads;
 
 use async_nats::jetstream;
 use futures_util::StreamExt;

@@ -288,6 +288,17 @@ async fn the_name_in_a_certificate_is_no_login_at_the_other_listener() {
 }
 
 #[tokio::test]
+async fn a_server_that_verifies_certificates_makes_no_websocket_client_an_operator() {
+    let (mut servers, files) = certified();
+    let conf = block(&servers, 0, "") + &format!("tls {{ {files}, verify: true }}");
+    servers.start(0, &conf, &[]).await;
+    let mut client = open(&servers);
+    assert_eq!(client.log_in(r#""headers":true,"no_responders":true,"#), "PONG");
+    assert_contains(client.ask("SUB r 1|PUB $SYS.REQ.SERVER.PING.KICK r 0||"), "HMSG r");
+    assert_eq!(client.line(), "NATS/1.0 503");
+}
+
+#[tokio::test]
 async fn clients_learn_the_other_websocket_listeners_and_leave_a_lame_duck() {
     let mut servers = Servers::new();
     let routes = [0, 1, 2].map(|at| format!("n{at}={}", servers.ports.address(6 + at))).join(",");

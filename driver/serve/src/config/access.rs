@@ -212,4 +212,9 @@ impl Config {
     pub(crate) fn requires_certificates(&self) -> bool {
         self.requires_tls() && self.tls.as_ref().is_some_and(ClientTls::verifies)
     }
+
+    /// Whether a certificate is all that a client needs.
+    pub(crate) fn relies_on_certificates(&self) -> bool {
+        self.is_open() && self.requires_certificates()
+    }
 }

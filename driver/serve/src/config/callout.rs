@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{Config, GLOBAL};
 use crate::error::ServeError;
+use crate::remotes::login_names;
 
 /// The keys in [`Config::places`].
 pub(crate) const AUTH_CALLOUT: &str = "authorization.auth_callout";
@@ -33,13 +34,17 @@ impl Config {
         Ok(())
     }
 
-    /// Names the `auth_users` that no login has. That is no fault: the service may use another server.
+    /// Names the `auth_users` that no login or remote has. That is no fault: the service may use another server.
     pub(super) fn callout_warnings(&self) -> Vec<String> {
         let Some(settings) = &self.auth_callout else { return Vec::new() };
         let of_websocket = self.websocket.iter().flat_map(|websocket| &websocket.credentials);
-        let credentials = self.logins.iter().map(|login| &login.credentials).chain(of_websocket);
-        let names: BTreeSet<_> = credentials.map(|credentials| credentials.name()).collect();
-        let unknown = settings.auth_users.iter().filter(|name| !names.contains(name.as_str()));
+        let of_leaves = self.leaves.listener.iter().flat_map(|listener| &listener.logins);
+        let logins = self.logins.iter().chain(of_leaves).map(|login| &login.credentials);
+        let accepted = logins.chain(of_websocket).map(|credentials| credentials.name().to_owned());
+        let remotes =
+            self.leaves.remotes.iter().filter(|remote| remote.account == settings.account);
+        let names: BTreeSet<_> = accepted.chain(remotes.flat_map(login_names)).collect();
+        let unknown = settings.auth_users.iter().filter(|name| !names.contains(*name));
         let warn = |name| self.refuse(AUTH_USERS, format!("there is no user {name:?}")).to_string();
         unknown.map(warn).collect()
     }

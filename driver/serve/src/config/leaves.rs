@@ -10,6 +10,7 @@ use jetwake_router::{LeafSettings, Role};
 
 use super::{ClientTls, Config, GLOBAL, Login, host_and_port, is_loopback};
 use crate::error::ServeError;
+use crate::login::maps_certificates;
 use crate::remotes::url::HubUrl;
 
 /// The keys in [`Config::places`].
@@ -44,6 +45,14 @@ impl Default for Leaves {
             ping_max: None,
             default_domains: BTreeMap::new(),
         }
+    }
+}
+
+impl Leaves {
+    /// The listener's `pinned_certs`. As in nats-server, they also apply to the hubs of remotes without pins.
+    pub(crate) fn pins(&self) -> &[[u8; 32]] {
+        let tls = self.listener.as_ref().and_then(|listener| listener.tls.as_ref());
+        tls.map_or(&[], |tls| &tls.pinned_certs)
     }
 }
 
@@ -127,11 +136,7 @@ impl Config {
         view.allow_non_tls = false;
         view.places.remove("tls");
         if !own.logins.is_empty() {
-            let with_role = |login: Login| match login.account == self.system_account_name() {
-                true => Login { role: Role::System, ..login },
-                false => login,
-            };
-            view.logins = own.logins.into_iter().map(with_role).collect();
+            view.logins = own.logins.into_iter().map(|login| self.with_role(login)).collect();
             view.users_listed = own.has_list.then(String::new);
             view.places.retain(|key, _| key.parse::<usize>().is_err());
             (view.no_auth_user, view.auth_callout, view.operator) = (None, None, None);
@@ -140,19 +145,35 @@ impl Config {
         Some(view)
     }
 
-    /// The same for leaves that come through the listener for WebSocket, with its TLS.
+    /// The same for leaves that come through the listener for WebSocket. Its `tls` is that of the listener
+    /// which decides what a certificate must prove.
     pub(crate) fn for_websocket_leaves(&self) -> Option<Self> {
         let (mut view, websocket) = self.for_leaves().zip(self.for_websocket())?;
-        let maps = view.tls.as_ref().is_some_and(|tls| tls.verify_and_map);
         view.host = websocket.host;
-        view.tls = websocket.tls.map(|tls| ClientTls { verify: tls.verifies(), ..tls });
-        if let Some(tls) = &mut view.tls {
-            tls.verify_and_map = maps && tls.verify;
-        }
         if !self.has_leaf_logins() && self.users_listed.is_some() {
             view.no_auth_user = websocket.no_auth_user;
         }
+        // Otherwise a client could avoid the only login of that listener by connecting as a leaf.
+        if !view.has_logins() {
+            let account = &self.leaves.listener.as_ref()?.account;
+            let with_account = |login| self.with_role(Login { account: account.clone(), ..login });
+            view.logins = websocket.logins.into_iter().map(with_account).collect();
+            view.open_application_account = false;
+        }
+        if !maps_certificates(&view) && !view.relies_on_certificates() {
+            let without_mapping =
+                |tls: ClientTls| ClientTls { verify: tls.verifies(), verify_and_map: false, ..tls };
+            view.tls = websocket.tls.map(without_mapping);
+        }
         Some(view)
+    }
+
+    /// Gives a leaf's login the role of its account.
+    fn with_role(&self, login: Login) -> Login {
+        match login.account == self.system_account_name() {
+            true => Login { role: Role::System, ..login },
+            false => login,
+        }
     }
 
     /// Whether leaves have logins of their own, and so none of the clients'.

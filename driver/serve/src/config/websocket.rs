@@ -73,6 +73,7 @@ impl Config {
     pub(crate) fn for_websocket(&self) -> Option<Self> {
         let own = self.websocket.clone()?;
         let mut view = self.clone();
+        view.are_operations_reserved = self.reserves_operations();
         let host = if self.nats_defaults { "0.0.0.0" } else { &self.host };
         (view.host, view.port) = (own.host.unwrap_or_else(|| host.into()), own.port);
         (view.client_advertise, view.tls, view.allow_non_tls) = (own.advertise, own.tls, false);

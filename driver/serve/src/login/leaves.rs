@@ -1,10 +1,14 @@
 //! The settings that decide which leaf connections a server admits and dials.
 
+use std::sync::Arc;
+
 use super::{Gate, maps_certificates};
+use crate::admission::OUTDATED;
 use crate::config::Config;
 use crate::config::access::ConnectionType;
 use crate::config::leaves::{LEAFNODES, Leaves, remote_place};
 use crate::error::ServeError;
+use crate::tls::{Proof, Tls};
 
 #[derive(Default)]
 pub(crate) struct LeafGates {
@@ -15,10 +19,17 @@ pub(crate) struct LeafGates {
     pub(super) websocket: Option<Result<Box<Gate>, String>>,
     /// Whether leaves have logins of their own, about which neither an operator nor a callout decides.
     pub(super) has_own_logins: bool,
+    /// Whether a leaf over WebSocket would need no credentials, were it not for `verify` of the leaves' port.
+    needs_issuer: bool,
 }
 
 impl LeafGates {
-    pub(super) fn new(config: &Config, mapping: &[ConnectionType]) -> Result<Self, ServeError> {
+    /// `websocket_tls` is that of the listener for WebSocket.
+    pub(super) fn new(
+        config: &Config,
+        mapping: &[ConnectionType],
+        websocket_tls: Option<Arc<Tls>>,
+    ) -> Result<Self, ServeError> {
         for (position, remote) in config.leaves.remotes.iter().enumerate() {
             crate::remotes::check(remote)
                 .map_err(|why| config.refuse(&remote_place(position), why))?;
@@ -33,8 +44,13 @@ impl LeafGates {
             let gate = view.check_logins().and_then(|()| Gate::for_listener(&view, kind, mapping));
             gate.map(Box::new).map_err(|why| config.refuse(LEAFNODES, why.to_string()))
         };
-        let websocket =
-            config.for_websocket_leaves().map(|view| gate(view, ConnectionType::WebSocketLeaf));
+        let view = config.for_websocket_leaves();
+        let needs_issuer = view.as_ref().is_some_and(Config::is_open)
+            && config.for_leaves().is_some_and(|standard| standard.requires_certificates());
+        let mut websocket = view.map(|view| gate(view, ConnectionType::WebSocketLeaf));
+        if let Some(Ok(gate)) = &mut websocket {
+            gate.tls = websocket_tls;
+        }
         Ok(Self {
             settings: config.leaves.clone(),
             standard: config
@@ -43,7 +59,16 @@ impl LeafGates {
                 .transpose()?,
             websocket: websocket.map(|gate| gate.map_err(|why| why.to_string())),
             has_own_logins,
+            needs_issuer,
         })
+    }
+
+    /// The reason why the settings for leaves exclude one that has come through the listener for WebSocket.
+    pub(super) fn rejects_over_websocket(&self, proof: Option<&Proof>) -> Option<&'static str> {
+        if self.websocket_refusal().is_some() {
+            return Some(OUTDATED);
+        }
+        self.standard.as_ref()?.tls.as_ref()?.rejects_foreign(proof, self.needs_issuer)
     }
 
     /// The reason why no leaf may come through the listener for WebSocket, if any.

@@ -4,25 +4,27 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
-use jetwake_net::nkey;
-use jetwake_router::{Connect, Greeting, Leafnodes, Remote};
+use jetwake_router::{Greeting, Leafnodes, Remote};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
+use tokio_rustls::rustls::pki_types::CertificateDer;
 
+use super::login::{log_in, names_in};
 use super::tls;
 use super::url::HubUrl;
-use crate::config::leaves::{HubTls, RemoteSettings, Signer};
-use crate::login::{Evidence, Party};
+use crate::config::leaves::{HubTls, RemoteSettings};
+use crate::login::{Evidence, Hub, Party, leaf_user};
 use crate::shared::Shared;
 use crate::socket::{Pump, Registered};
 use crate::websocket::{Framed, upgrade};
 
-/// Maximum bytes of a hub's first `INFO`, and of a credentials file.
+/// Maximum bytes of a hub's first `INFO`.
 const MAX_GREETING: u64 = 64 << 10;
-const MAX_CREDENTIALS: u64 = 1 << 20;
+const NO_ACCOUNT: &str = "this server does not have the account";
+const TLS_DROPPED: &str = "the hub has required TLS before, and now offers none: turn its TLS on \
+    again, or restart this server to log in without TLS";
 const SILENT: &str = "the hub has sent no INFO; if it has tls.handshake_first, so must the remote";
 
 trait Duplex: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -44,6 +46,15 @@ struct Greeted {
     stream: Box<dyn Duplex>,
     address: Option<SocketAddr>,
     greeting: Greeting,
+    /// See [`Hub::certificate`].
+    certificate: Option<CertificateDer<'static>>,
+}
+
+/// A connection that the router knows.
+struct Dialled {
+    connection: Arc<Registered>,
+    stream: Box<dyn Duplex>,
+    hub: Hub,
 }
 
 /// Checks the files of a remote, so that the server does not start with one that can never connect.
@@ -65,7 +76,13 @@ async fn read_greeting(
     }
 }
 
-async fn open(shared: &Shared, settings: &RemoteSettings, url: &HubUrl) -> Result<Greeted, String> {
+/// Opens a socket. `has_required_tls` says whether any server of the hub has ever required TLS.
+async fn open(
+    shared: &Shared,
+    settings: &RemoteSettings,
+    url: &HubUrl,
+    has_required_tls: &mut bool,
+) -> Result<Greeted, String> {
     let connected =
         timeout(settings.dial_timeout, TcpStream::connect((&*url.host, url.port))).await;
     let mut tcp =
@@ -73,17 +90,23 @@ async fn open(shared: &Shared, settings: &RemoteSettings, url: &HubUrl) -> Resul
     let _ = tcp.set_nodelay(true);
     let (address, limit) = (tcp.peer_addr().ok(), settings.first_info_timeout);
     let mut own: HubTls = settings.tls.clone().unwrap_or_default();
-    if own.settings.pinned_certs.is_empty() {
-        // As in nats-server, the listener's pins apply to hubs too.
-        let gate = shared.gate();
-        let of_listener = gate.leaves.settings.listener.as_ref().and_then(|own| own.tls.as_ref());
-        own.settings.pinned_certs =
-            of_listener.map(|tls| tls.pinned_certs.clone()).unwrap_or_default();
+    let has_own_pins = !own.settings.pinned_certs.is_empty();
+    if !has_own_pins {
+        own.settings.pinned_certs = shared.gate().leaves.settings.pins().into();
     }
-    let wants_tls = url.requires_tls || settings.tls.is_some();
-    if url.is_websocket || own.settings.handshake_first {
+    let (is_first, mut certificate) = (own.settings.handshake_first, None);
+    let secure = async |tcp| {
+        let stream = tls::connect(own, &url.tls_name, tcp).await?;
+        let chain = stream.get_ref().1.peer_certificates().filter(|_| !has_own_pins);
+        certificate = chain.and_then(<[_]>::first).cloned();
+        Ok::<_, String>(Box::new(stream))
+    };
+    // As in nats-server, one `wss://` applies to all URLs. A WebSocket's `INFO` describes another port.
+    let is_wss = |url: &HubUrl| url.is_websocket && url.requires_tls;
+    let wants_tls = url.requires_tls || settings.tls.is_some() || settings.urls.iter().any(is_wss);
+    if url.is_websocket || is_first {
         let mut stream: Box<dyn Duplex> = match wants_tls {
-            true => Box::new(tls::connect(own, &url.tls_name, tcp).await?),
+            true => secure(tcp).await?,
             false => Box::new(tcp),
         };
         if url.is_websocket {
@@ -93,51 +116,17 @@ async fn open(shared: &Shared, settings: &RemoteSettings, url: &HubUrl) -> Resul
             stream = Box::new(Framed::to_server(stream, || "Client Closed"));
         }
         let greeting = read_greeting(&mut stream, limit).await?;
-        return Ok(Greeted { stream, address, greeting });
+        return Ok(Greeted { stream, address, greeting, certificate });
     }
     let greeting = read_greeting(&mut tcp, limit).await?;
+    *has_required_tls |= greeting.tls_required;
     let stream: Box<dyn Duplex> = match (wants_tls, greeting.tls_required) {
-        (_, true) => Box::new(tls::connect(own, &url.tls_name, tcp).await?),
+        (_, true) => secure(tcp).await?,
         (true, false) => return Err("the hub has no TLS on this port".into()),
+        (false, false) if *has_required_tls => return Err(TLS_DROPPED.into()),
         (false, false) => Box::new(tcp),
     };
-    Ok(Greeted { stream, address, greeting })
-}
-
-/// The credentials for a hub that has sent this nonce.
-fn log_in(settings: &RemoteSettings, url: &HubUrl, nonce: &str) -> Result<Connect, String> {
-    let mut login = Connect::default();
-    let named = [url].into_iter().chain(&settings.urls).find(|url| url.user.is_some());
-    if let Some(HubUrl { user, password, .. }) = named {
-        login.user.clone_from(user);
-        login.pass.clone_from(password);
-        login.auth_token = user.clone().filter(|_| password.is_none());
-    }
-    let signature = match &settings.signer {
-        None => return Ok(login),
-        Some(Signer::Seed(seed)) => {
-            let (key, signature) =
-                nkey::sign(seed, nonce.as_bytes()).ok_or("nkey: expected a seed")?;
-            login.nkey = Some(key);
-            signature
-        }
-        Some(Signer::Credentials(file)) => {
-            let fault = |why: &dyn std::fmt::Display| format!("{}: {why}", file.display());
-            let opened = std::fs::File::open(file).map_err(|why| fault(&why))?;
-            let text = std::io::read_to_string(std::io::Read::take(opened, MAX_CREDENTIALS));
-            let text = text.map_err(|why| fault(&why))?;
-            let sign = |(jwt, seed): (&str, &str)| {
-                Some((jwt.into(), nkey::sign(seed, nonce.as_bytes())?.1))
-            };
-            let signed = nkey::split_credentials(&text).and_then(sign);
-            let (jwt, signature) =
-                signed.ok_or_else(|| fault(&"expected a user JWT and an nkey seed"))?;
-            login.jwt = Some(jwt);
-            signature
-        }
-    };
-    login.sig = Some(BASE64_URL_SAFE_NO_PAD.encode(signature));
-    Ok(login)
+    Ok(Greeted { stream, address, greeting, certificate })
 }
 
 /// Dials a hub, and hands the connection to the router.
@@ -145,21 +134,29 @@ async fn connect(
     shared: &Arc<Shared>,
     settings: &RemoteSettings,
     url: &HubUrl,
-) -> Result<(Arc<Registered>, Box<dyn Duplex>), String> {
+    has_required_tls: &mut bool,
+) -> Result<Dialled, String> {
     let account = &settings.account;
-    let user = shared.user_of_remote(account).ok_or("this server does not have the account")?;
-    let Greeted { stream, address, greeting } = open(shared, settings, url).await?;
+    // The account is checked again below, because it may change while the hub responds.
+    leaf_user::of_remote(shared, account, &[]).ok_or(NO_ACCOUNT)?;
+    let Greeted { stream, address, greeting, certificate } =
+        open(shared, settings, url, has_required_tls).await?;
     let mut remote = Remote::default();
     remote.login = log_in(settings, url, &greeting.nonce)?;
+    let names = names_in(&remote.login);
     remote.is_hub = settings.is_hub;
     remote.is_websocket = url.is_websocket;
     remote.deny_imports.clone_from(&settings.deny_imports);
     remote.deny_exports.clone_from(&settings.deny_exports);
     remote.isolates = settings.isolates;
     remote.requests_isolation = settings.requests_isolation;
-    let id = shared
-        .route(|router| Leafnodes(router).connect(shared.now(), address, greeting, remote, user));
-    Ok((Registered::new(Arc::clone(shared), id), stream))
+    let id = shared.route(|router| {
+        let user = leaf_user::of_remote(shared, account, &names)?;
+        Some(Leafnodes(router).connect(shared.now(), address, greeting, remote, user))
+    });
+    let connection = Registered::new(Arc::clone(shared), id.ok_or(NO_ACCOUNT)?);
+    let hub = Hub { account: account.clone(), names, certificate };
+    Ok(Dialled { connection, stream, hub })
 }
 
 /// Serves one connection until it ends, or until the remote is `removed`.
@@ -167,17 +164,18 @@ pub(super) async fn attempt(
     shared: &Arc<Shared>,
     settings: &RemoteSettings,
     url: &HubUrl,
+    has_required_tls: &mut bool,
     removed: &mut watch::Receiver<()>,
 ) -> Outcome {
     let connected = tokio::select! {
-        connected = connect(shared, settings, url) => connected,
+        connected = connect(shared, settings, url, has_required_tls) => connected,
         _ = removed.changed() => return Outcome::default(),
     };
-    let (connection, stream) = match connected {
+    let Dialled { connection, stream, hub } = match connected {
         Ok(connected) => connected,
         Err(why) => return Outcome { failure: Some(why), ..Outcome::default() },
     };
-    let evidence = Evidence { party: Party::Hub(settings.account.clone()), ..Evidence::default() };
+    let evidence = Evidence { party: Party::Hub(hub), ..Evidence::default() };
     let mut pump = Pump::new(&connection, stream);
     let end_on_removal = async {
         let _ = removed.changed().await;

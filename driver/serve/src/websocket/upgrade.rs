@@ -57,6 +57,9 @@ impl Cookies {
 pub(crate) struct Upgraded {
     pub(crate) cookies: Cookies,
     pub(crate) is_leaf: bool,
+    host: String,
+    /// The web pages that it has named as its origin.
+    pages: Vec<String>,
 }
 
 struct Refusal {
@@ -158,8 +161,10 @@ impl Upgrade {
             .next()
             .ok_or_else(|| Refusal::new(StatusCode::BAD_REQUEST, "the request has no Host"))?;
         // Only browsers name an origin, and any other client could name a false one.
-        for page in values("origin").chain(values("sec-websocket-origin")) {
-            if let Some(key) = self.excludes(&page, &host) {
+        let pages: Vec<_> =
+            values("origin").chain(values("sec-websocket-origin")).map(String::from).collect();
+        for page in &pages {
+            if let Some(key) = self.excludes(page, &host) {
                 let page: String = page.chars().take(200).collect();
                 return Err(Refusal::new(
                     StatusCode::FORBIDDEN,
@@ -182,7 +187,12 @@ impl Upgrade {
             token: cookie(token_cookie),
             jwt: cookie(jwt_cookie),
         };
-        Ok(Upgraded { cookies, is_leaf })
+        Ok(Upgraded { cookies, is_leaf, host: host.into(), pages })
+    }
+
+    /// Whether the origin of a request that earlier settings have accepted is still allowed.
+    pub(crate) fn allows(&self, Upgraded { host, pages, .. }: &Upgraded) -> bool {
+        pages.iter().all(|page| self.excludes(page, host).is_none())
     }
 
     /// The key that excludes a page with this origin, if any.

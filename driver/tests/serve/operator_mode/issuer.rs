@@ -68,7 +68,7 @@ impl Operator {
     /// The newest JWT of an account, which has no limits and no JetStream before the changes.
     pub(super) fn account(&self, account: &KeyPair, changes: &Value) -> String {
         self.issued_at.set(self.issued_at.get() + 1);
-        let limits = json!({ "subs": -1, "payload": -1, "conn": -1, "imports": -1, "exports": -1 });
+        let limits = json!({ "subs": -1, "payload": -1, "conn": -1, "leaf": -1, "imports": -1, "exports": -1 });
         let nats = json!({ "type": "account", "limits": limits });
         sign(
             &self.key,

@@ -1,0 +1,70 @@
+//! The credentials with which this server logs in at a hub.
+
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use jetwake_net::nkey;
+use jetwake_router::Connect;
+use serde_json::Value;
+
+use super::url::HubUrl;
+use crate::config::leaves::{RemoteSettings, Signer};
+
+/// Maximum bytes of a credentials file.
+const MAX_CREDENTIALS: u64 = 1 << 20;
+
+/// The credentials for a hub that has sent this nonce.
+pub(super) fn log_in(
+    settings: &RemoteSettings,
+    url: &HubUrl,
+    nonce: &str,
+) -> Result<Connect, String> {
+    let mut login = Connect::default();
+    let named = [url].into_iter().chain(&settings.urls).find(|url| url.user.is_some());
+    if let Some(HubUrl { user, password, .. }) = named {
+        login.user.clone_from(user);
+        login.pass.clone_from(password);
+        login.auth_token = user.clone().filter(|_| password.is_none());
+    }
+    let signature = match &settings.signer {
+        None => return Ok(login),
+        Some(Signer::Seed(seed)) => {
+            let (key, signature) =
+                nkey::sign(seed, nonce.as_bytes()).ok_or("nkey: expected a seed")?;
+            login.nkey = Some(key);
+            signature
+        }
+        Some(Signer::Credentials(file)) => {
+            let fault = |why: &dyn std::fmt::Display| format!("{}: {why}", file.display());
+            let opened = std::fs::File::open(file).map_err(|why| fault(&why))?;
+            let text = std::io::read_to_string(std::io::Read::take(opened, MAX_CREDENTIALS));
+            let text = text.map_err(|why| fault(&why))?;
+            let sign = |(jwt, seed): (&str, &str)| {
+                Some((jwt.into(), nkey::sign(seed, nonce.as_bytes())?.1))
+            };
+            let signed = nkey::split_credentials(&text).and_then(sign);
+            let (jwt, signature) =
+                signed.ok_or_else(|| fault(&"expected a user JWT and an nkey seed"))?;
+            login.jwt = Some(jwt);
+            signature
+        }
+    };
+    login.sig = Some(BASE64_URL_SAFE_NO_PAD.encode(signature));
+    Ok(login)
+}
+
+/// The names that a login states: its user, its nkey, and the subject of its JWT.
+pub(super) fn names_in(login: &Connect) -> Vec<String> {
+    let subject = login.jwt.as_deref().and_then(subject_of);
+    [login.user.clone(), login.nkey.clone(), subject].into_iter().flatten().collect()
+}
+
+/// The names under which a remote would log in now, at any of its URLs.
+pub(crate) fn login_names(settings: &RemoteSettings) -> impl Iterator<Item = String> {
+    let logins = settings.urls.iter().filter_map(|url| log_in(settings, url, "").ok());
+    logins.flat_map(|login| names_in(&login))
+}
+
+/// Only the hub verifies the JWT, which comes from this server's own configuration.
+fn subject_of(jwt: &str) -> Option<String> {
+    let claims = BASE64_URL_SAFE_NO_PAD.decode(jwt.split('.').nth(1)?).ok()?;
+    Some(serde_json::from_slice::<Value>(&claims).ok()?["sub"].as_str()?.into())
+}
