@@ -615,3 +615,21 @@ pub const TICKET: &[u8] = b"_SYS_.";
 /// The header field with which a node's own listener marks the gets of a connection that has published.
 #[doc(hidden)]
 pub const AFTER_PUBLISHES: &str = "Jetwake-After-Publishes";
+
+/// The header field with the number by which a node's own listener can
+/// [revoke](crate::event::ClientEvent::RevokePulls) a pull.
+#[doc(hidden)]
+pub const PULLER: &str = "Jetwake-Puller";
+
+/// Splits the reply subject that a consumer's delivery has between servers into the ack subject and the stored
+/// subject. The names in the first eight tokens may contain `@` too.
+#[doc(hidden)]
+pub fn split_delivery(reply: &[u8]) -> Option<(&[u8], &[u8])> {
+    if !reply.starts_with(b"$JS.ACK.") {
+        return None;
+    }
+    let tail = reply.splitn(9, |byte| *byte == b'.').nth(8)?;
+    let at = reply.len() - tail.len() + tail.iter().position(|byte| *byte == b'@')?;
+    let (ack, stored) = (reply.get(..at)?, reply.get(at + 1..)?);
+    (!stored.is_empty()).then_some((ack, stored))
+}

@@ -25,7 +25,7 @@ use alloc::vec::Vec;
 pub(crate) use self::accounts::Accounts;
 use self::api::{Api, note_held, subscribe_to_api};
 pub(crate) use self::link::Subscriptions;
-use self::link::{Hop, Link, in_account, refuse_discarded, send_notice};
+use self::link::{Hop, Link, as_captured, in_account, refuse_discarded, send_notice};
 use self::parts::Parts;
 use self::sourcing::Post;
 use crate::cluster::assignments::Change;
@@ -121,6 +121,9 @@ impl JetStream {
                 self.parts.delivery.restart_inactivity(groups);
             }
             ClientEvent::Stopping => self.parts.delivery.stop(groups, &mut self.parts.link),
+            ClientEvent::RevokePulls(puller) => {
+                self.parts.delivery.revoke_pulls(groups, &mut self.parts.link, puller);
+            }
             ClientEvent::Congested(congested) => {
                 self.parts.link.congested = congested;
                 if !congested {
@@ -250,7 +253,10 @@ impl JetStream {
             let Parts { link, gets, transfers, delivery, sourcing, .. } = &mut self.parts;
             match route {
                 Route::Api => self.api.handle_message(groups, &mut self.parts, message, None),
-                Route::Publish(group) => link.handle_client_publish(groups, group, message),
+                Route::Publish(group) => {
+                    let message = as_captured(groups, group, message);
+                    link.handle_client_publish(groups, group, message)
+                }
                 Route::DirectGet(group) => gets.handle_direct_get(groups, link, group, message),
                 Route::Consumer(group) => {
                     delivery.handle_message(groups, link, transfers, group, &message)

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use async_nats::jetstream::consumer::{PullConsumer, pull};
+use async_nats::jetstream::consumer::{PullConsumer, pull, push};
 use async_nats::jetstream::{self, Context, kv, stream};
 use async_nats::{Client, ConnectOptions};
 use futures_util::{StreamExt, TryStreamExt};
@@ -126,6 +126,22 @@ async fn an_importer_uses_a_bucket_and_follows_events() {
         serde_json::from_slice::<Value>(&event.payload).unwrap()["client"]["acc"],
         "BILLING"
     );
+}
+
+#[tokio::test]
+async fn a_stream_stores_another_accounts_delivery_under_its_original_subject() {
+    let (_servers, orders, billing) = cluster().await;
+    publish(&billing, 1..=1).await;
+    let config = stream::Config {
+        name: "COPY".into(),
+        subjects: vec!["billing.copy".into()],
+        ..Default::default()
+    };
+    let copy = jetstream::new(billing).create_stream(config).await.unwrap();
+    let config = push::Config { deliver_subject: "billing.copy".into(), ..Default::default() };
+    orders.create_consumer(config).await.unwrap();
+    let stored = eventually("the copy", async || copy.get_raw_message(1).await).await;
+    assert_eq!(stored.subject.as_str(), "orders.1");
 }
 
 /// The messages exceed the window of flow control.

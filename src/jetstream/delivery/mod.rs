@@ -271,6 +271,18 @@ impl Delivery {
         }
     }
 
+    /// Ends the pulls of a client whose rights have changed.
+    pub(super) fn revoke_pulls(&mut self, groups: &mut Groups, link: &mut Link, puller: u64) {
+        let concerned =
+            self.dispatchers.iter().filter(|(_, dispatcher)| dispatcher.pulls.has_any_of(puller));
+        for id in concerned.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.dispatch(groups, link, id, &mut |dispatcher, _| {
+                dispatcher.pulls.end_all_of(puller, &mut dispatcher.outgoing);
+            });
+            self.due.insert(id);
+        }
+    }
+
     /// Proposes what a consumer's next leader should know: the held acks, and which pulls have ended.
     pub(super) fn prepare_step_down(&mut self, groups: &mut Groups, link: &mut Link, id: GroupId) {
         self.dispatch(groups, link, id, &mut |dispatcher, turn| {

@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde_json::json;
 
+use super::inboxes::LEADERSHIP_CHANGE;
 use super::outgoing::{Outgoing, PIN_ID, heartbeat, with_field};
 use super::turn::{Advisory, Turn, positive};
 use crate::cluster::configs::MAX_WAITING;
@@ -17,6 +18,7 @@ use crate::event::ClientMessage;
 use crate::ids::Index;
 use crate::jetstream::link::Interest;
 use crate::stream::duration;
+use crate::subject::PULLER;
 use crate::time::{Duration, Time};
 use crate::wire::{ConsumerConfig, PriorityPolicy, PullRequest, SequencePair};
 
@@ -34,6 +36,8 @@ pub(super) const NO_MESSAGES: &str = "404 No Messages";
 #[derive(Debug)]
 struct Pull {
     inbox: Bytes,
+    /// The number by which the listener can revoke it.
+    puller: Option<u64>,
     /// `batch` and `max_bytes` count down.
     request: PullRequest,
     received: Time,
@@ -147,24 +151,46 @@ impl Pulls {
         self.waiting.drain(..).for_each(|pull| pull.end(outgoing, text));
     }
 
-    /// Takes the requests for another leader, each as its inbox and its body. That leader starts their
+    pub(super) fn has_any_of(&self, puller: u64) -> bool {
+        self.waiting.iter().any(|pull| pull.puller == Some(puller))
+    }
+
+    /// Ends the requests of one client with the status after which it pulls again.
+    pub(super) fn end_all_of(&mut self, puller: u64, outgoing: &mut Outgoing) {
+        self.waiting.retain(|pull| {
+            let is_ended = pull.puller == Some(puller);
+            if is_ended {
+                pull.end(outgoing, LEADERSHIP_CHANGE);
+            }
+            !is_ended
+        });
+    }
+
+    /// Takes the requests for another leader, as messages to `subject`. That leader starts their
     /// heartbeats anew, so they get one now. It has no pin, so the pinned client's requests end.
     pub(super) fn take_rests(
         &mut self,
         now: Time,
+        subject: &Bytes,
         outgoing: &mut Outgoing,
         last: SequencePair,
-    ) -> Vec<(Bytes, Bytes)> {
+    ) -> Vec<ClientMessage> {
         let mut rests = Vec::new();
         for pull in self.waiting.drain(..) {
             if !pull.request.id.is_empty() {
-                pull.end(outgoing, "409 Leadership Change");
+                pull.end(outgoing, LEADERSHIP_CHANGE);
                 continue;
             }
             if pull.heartbeat.is_some() {
                 outgoing.status(pull.inbox.clone(), &heartbeat(last));
             }
-            rests.push((pull.inbox.clone(), pull.rest(now)));
+            let header = pull.puller.map(|number| with_field(b"", PULLER, &format!("{number}")));
+            rests.push(ClientMessage {
+                subject: subject.clone(),
+                reply: pull.inbox.clone(),
+                header: header.unwrap_or_default(),
+                payload: pull.rest(now),
+            });
         }
         rests
     }
@@ -215,7 +241,13 @@ impl Pulls {
     }
 
     /// Adds a request. Returns false if too many are waiting.
-    pub(super) fn add(&mut self, turn: &Turn<'_>, inbox: Bytes, request: PullRequest) -> bool {
+    pub(super) fn add(
+        &mut self,
+        turn: &Turn<'_>,
+        inbox: Bytes,
+        puller: Option<u64>,
+        request: PullRequest,
+    ) -> bool {
         let (now, config) = (turn.context.now, turn.consumer.config());
         let max = usize::try_from(config.max_waiting).ok().filter(|max| *max > 0);
         let max = max.unwrap_or(MAX_WAITING).min(MAX_WAITING);
@@ -233,6 +265,7 @@ impl Pulls {
         let mut pull = Pull {
             heard: self.last_heard.as_ref().filter(|(last, _)| *last == inbox).map(|last| last.1),
             inbox,
+            puller,
             received: now,
             expires: (request.expires != 0).then(|| now + wait),
             heartbeat: None,

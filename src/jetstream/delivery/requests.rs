@@ -22,6 +22,7 @@ use crate::ids::{PeerId, Sequence};
 use crate::jetstream::link::{ECHO, check_api_level, header_number};
 use crate::outbox::Outbox;
 use crate::stream::index::StreamIndex;
+use crate::subject::PULLER;
 use crate::wire::{
     Ack, AckPolicy, AckSubject, ApiError, ApiResponse, ConsumerConfig, ConsumerOp, DeliverPolicy,
     PullRequest, ResponseType, read_json,
@@ -111,7 +112,7 @@ impl Dispatcher {
             if is(NEXT) && level.is_err() {
                 send_status(turn.context.out, reply.clone(), "412 Required Api Level");
             } else if is(NEXT) {
-                self.pull(turn, reply, payload);
+                self.pull(turn, message, payload);
             } else if is(UNPIN) {
                 let error = level.and_then(|()| self.unpin(turn, payload)).err();
                 let done = ApiResponse::success(ResponseType::ConsumerUnpin);
@@ -138,10 +139,7 @@ impl Dispatcher {
         }
         let subject = Bytes::from(format!("{NEXT}{}", self.names));
         let passed = self.passed();
-        for (reply, payload) in self.pulls.take_rests(turn.context.now, &mut self.outgoing, passed)
-        {
-            let pull =
-                ClientMessage { subject: subject.clone(), reply, payload, header: Bytes::new() };
+        for pull in self.pulls.take_rests(turn.context.now, &subject, &mut self.outgoing, passed) {
             turn.context.out.push_for_clients(ClientCommand::Reroute(pull));
         }
         self.outgoing.release(turn);
@@ -180,18 +178,25 @@ impl Dispatcher {
         }
     }
 
-    fn pull(&mut self, turn: &mut Turn<'_>, reply: &[u8], body: &Bytes) {
-        if reply.is_empty() {
+    fn pull(&mut self, turn: &mut Turn<'_>, message: &ClientMessage, body: &Bytes) {
+        if message.reply.is_empty() {
             return;
         }
         // A slice would keep the connection's whole read buffer for as long as the request waits.
-        let inbox = Bytes::copy_from_slice(reply);
-        if let Err(status) = self.admit(turn, &inbox, body) {
+        let inbox = Bytes::copy_from_slice(&message.reply);
+        let puller = header_number(&message.header, PULLER);
+        if let Err(status) = self.admit(turn, &inbox, puller, body) {
             send_status(turn.context.out, inbox, &status);
         }
     }
 
-    fn admit(&mut self, turn: &mut Turn<'_>, inbox: &Bytes, body: &Bytes) -> Result<(), String> {
+    fn admit(
+        &mut self,
+        turn: &mut Turn<'_>,
+        inbox: &Bytes,
+        puller: Option<u64>,
+        body: &Bytes,
+    ) -> Result<(), String> {
         if self.push.is_some() {
             return Err("409 Consumer is push based".into());
         }
@@ -221,7 +226,7 @@ impl Dispatcher {
             }
         }
         let expects_heartbeats = request.idle_heartbeat > 0;
-        if !self.pulls.add(turn, inbox.clone(), request) {
+        if !self.pulls.add(turn, inbox.clone(), puller, request) {
             // A client that expects heartbeats notices their absence, and retries more slowly.
             return if expects_heartbeats { Ok(()) } else { Err("409 Exceeded MaxWaiting".into()) };
         }
@@ -262,7 +267,7 @@ impl Dispatcher {
             self.last_ack = Some(turn.context.wall_time());
         }
         if let Ack::Next(request) = kind {
-            self.pull(turn, reply, &payload.slice_ref(request));
+            self.pull(turn, message, &payload.slice_ref(request));
         } else if accepted {
             self.confirm(turn, reply);
         }

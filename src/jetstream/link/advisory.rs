@@ -17,7 +17,7 @@ use crate::groups::Groups;
 use crate::ids::GroupId;
 use crate::internal::client_link::Route;
 use crate::stream::without_source;
-use crate::subject::matches;
+use crate::subject::{is_valid_publish, matches, split_delivery};
 use crate::wire::GoTime;
 use crate::wire::control::Notice;
 use crate::wire::go_json::{self, Framing};
@@ -200,4 +200,24 @@ pub(crate) fn capturing(groups: &Groups, subject: &[u8]) -> impl Iterator<Item =
         Route::Publish(group) => Some(group),
         _ => None,
     })
+}
+
+/// A message as a stream takes it. A delivery from another account or over a leaf connection gets back its stored
+/// subject, and has no reply subject, like one within the account.
+///
+/// It keeps the deliver subject if the stream also listens to the stored one. Its sender needed no permission for
+/// that, and could otherwise write any key of a bucket.
+pub(crate) fn as_captured(
+    groups: &Groups,
+    group: GroupId,
+    message: ClientMessage,
+) -> ClientMessage {
+    let Some((_, stored)) = split_delivery(&message.reply) else { return message };
+    let is_own = capturing(groups, stored).any(|other| other == group);
+    let subject = match is_valid_publish(stored) && !is_own {
+        true => message.reply.slice_ref(stored),
+        false => message.subject,
+    };
+    let header = without_source(&message.header);
+    ClientMessage { subject, reply: Bytes::new(), header, payload: message.payload }
 }

@@ -20,7 +20,7 @@ use alloc::string::{String, ToString};
 use bytes::Bytes;
 
 use self::account::Accounting;
-pub(super) use self::advisory::{Asset, capturing};
+pub(super) use self::advisory::{Asset, as_captured, capturing};
 use self::audit::Audit;
 use self::bulk::Bulk;
 use self::fast_batch::FastBatches;

@@ -26,6 +26,7 @@ use crate::jetstream::link::{ECHO, STREAM_IDENTITY, header_number, with_echo};
 use crate::limits::Limits;
 use crate::random::Random;
 use crate::stream::header_field;
+use crate::subject::split_delivery;
 use crate::time::{Duration, Time};
 use crate::wire::resend::Resend;
 use crate::wire::{
@@ -136,12 +137,10 @@ struct Policy {
     idle_heartbeat: u64,
 }
 
-/// Splits the reply subject of a delivery over a leaf connection into the ack subject and the stored
-/// subject. The names in the first eight tokens may contain `@` too.
+/// The ack subject and the stored subject of a delivery over a leaf connection.
 fn split_reply(reply: &Bytes) -> Option<(AckSubject, Bytes)> {
-    let tail = reply.splitn(9, |byte| *byte == b'.').nth(8)?;
-    let at = reply.len() - tail.len() + tail.iter().position(|byte| *byte == b'@')?;
-    Some((AckSubject::parse(reply.get(..at)?)?, reply.slice(at + 1..)))
+    let (ack, stored) = split_delivery(reply)?;
+    Some((AckSubject::parse(ack)?, reply.slice_ref(stored)))
 }
 
 /// Whether a message to the deliver subject of a consumer in this cluster is a response of the API.

@@ -1,6 +1,12 @@
 //! Pull requests, their status messages, and priority groups.
 
-use super::{Client, run, text};
+use jetwake::event::ClientEvent;
+use jetwake::subject::PULLER;
+use jetwake::time::Duration;
+use serde_json::json;
+
+use super::{Client, NEXT, run, text};
+use crate::rig::Servers;
 
 #[test]
 fn a_pull_is_served_and_ends_with_the_status_that_applies() {
@@ -205,4 +211,27 @@ fn a_publisher_forges_neither_a_status_nor_a_field_of_the_server() {
             assert_eq!(first("Nats-Sequence: "), Some(&*sequence.to_string()), "{subject}");
         }
     }
+}
+
+#[test]
+fn a_revocation_ends_the_pulls_with_its_number_and_no_others() {
+    let mut servers = Servers::serving(1);
+    servers.js_create(json!({ "name": "S", "subjects": ["s.>"] }));
+    servers.js_consumer("S", "C", json!({}));
+    servers.listen("in.*", "");
+    for puller in [7, 8] {
+        let header = format!("NATS/1.0\r\n{PULLER}: {puller}\r\n\r\n");
+        servers.client_send(NEXT, &format!("in.{puller}"), &header, "10");
+    }
+    servers.client_event(0, ClientEvent::RevokePulls(7));
+    servers.js_publish("s.a", "");
+    servers.js_publish("s.b", "");
+    servers.wait(Duration::from_millis(100));
+    let statuses =
+        Vec::from_iter(servers.received("in.7").into_iter().map(|message| message.header));
+    assert!(
+        matches!(&statuses[..], [only] if only.starts_with(b"NATS/1.0 409 Leadership Change")),
+        "{statuses:?}"
+    );
+    assert_eq!(servers.received("in.8").len(), 2);
 }

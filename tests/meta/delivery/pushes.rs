@@ -256,3 +256,16 @@ fn a_consumer_that_acknowledges_by_flow_control_asks_a_second_after_a_burst() {
         wait 200 => a:100 FlowControl Request"#,
     );
 }
+
+#[test]
+fn a_delivery_from_elsewhere_keeps_its_subject_unless_the_stream_listens_to_that() {
+    let mut servers = Servers::serving(1);
+    servers.js_create(json!({ "name": "T", "subjects": ["inbound", "keys.*"] }));
+    let cases = [("orders.1", "orders.1"), ("keys.admin", "inbound"), ("orders.*", "inbound")];
+    for (sequence, (stored, expected)) in (1..).zip(cases) {
+        servers.client_send("inbound", &format!("$JS.ACK.S.C.1.2.3.4.5@{stored}"), "", "x");
+        servers.wait(Duration::from_millis(100));
+        let response = servers.js("STREAM.MSG.GET.T", &json!({ "seq": sequence }).to_string());
+        assert_eq!(response["message"]["subject"], expected, "{stored}");
+    }
+}
