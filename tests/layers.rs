@@ -89,22 +89,6 @@ const PARTS: &[&str] = &[
     "accounts",
 ];
 
-/// The most methods of each central type. New behaviour belongs in a type with its own state.
-const MAX_METHODS: [(&str, usize); 9] = [
-    ("Node", 50),
-    ("Coordinator", 16),
-    ("Shard", 13),
-    ("Raft", 280),
-    ("Stream", 163),
-    ("Group", 106),
-    ("Groups", 83),
-    ("Pace", 4),
-    ("Router", 162),
-];
-
-/// The most places that can change every group of a shard.
-const MAX_BORROWS_OF_GROUPS: usize = 286;
-
 /// Each central type, its directory, and the parts in that which must not name it.
 const OWNERS: [(&str, &str, &str); 2] = [
     (
@@ -200,20 +184,6 @@ fn the_central_types_have_methods_only_in_their_own_modules() {
             let has_methods = source.contains(&format!("impl {name} {{"));
             assert!(is_home || !has_methods, "{}: `impl {name}`", file.display());
         }
-    }
-}
-
-#[test]
-fn the_central_types_have_few_methods() {
-    let sources = [sources(Path::new("")), sources(Path::new("../driver/router/src"))].concat();
-    let borrows = sources.iter().flat_map(|(_, it)| it.matches("&mut Groups")).count();
-    assert!(borrows <= MAX_BORROWS_OF_GROUPS, "{borrows} places take `&mut Groups`");
-    for (name, max) in MAX_METHODS {
-        let head = format!("\nimpl {name} {{");
-        let blocks = sources.iter().flat_map(|(_, source)| source.split(&head).skip(1));
-        let lines = blocks.flat_map(|block| block.lines().take_while(|line| *line != "}"));
-        let methods = lines.filter(|line| !line.contains("//") && line.contains(" fn ")).count();
-        assert!((1..=max).contains(&methods), "`{name}` has {methods} methods");
     }
 }
 

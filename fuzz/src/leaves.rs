@@ -6,7 +6,7 @@ use std::sync::Arc;
 use jetwake::Time;
 use jetwake::command::ClientCommand;
 use jetwake::event::ClientEvent;
-use jetwake_router::{ConnectionId, Greeting, Identity, Leafnodes, Limits, Remote, Router, User};
+use jetwake_router::{ConnectionId, Greeting, Identity, Limits, Remote, Router, User};
 
 const NOW: Time = Time::ZERO;
 const GREETING: &[u8] = br#"INFO {"client_id":1,"info_on_connect":true,"headers":true,"proto":3}"#;
@@ -40,7 +40,7 @@ fn open<'a>(
     if !is_hub {
         let mut user = User::default();
         user.permissions.publish.deny = vec![SECRET.into()];
-        return (Leafnodes(router).accept(NOW, None, "nonce".into(), false), user.into(), input);
+        return (router.accept_leaf(NOW, None, "nonce".into(), false), user.into(), input);
     }
     let (first, rest) =
         input.split_at(input.iter().position(|byte| *byte == b'\n').map_or(0, |end| end + 1));
@@ -50,7 +50,7 @@ fn open<'a>(
     };
     let mut remote = Remote::default();
     remote.deny_imports = vec![SECRET.into()];
-    (Leafnodes(router).connect(NOW, None, greeting, remote, Arc::default()), Arc::default(), rest)
+    (router.connect_leaf(NOW, None, greeting, remote, Arc::default()), Arc::default(), rest)
 }
 
 /// The operations in a router's output, as the words of their first lines.
@@ -90,7 +90,7 @@ fn run(input: &[u8], is_hub: bool, step: usize) -> [Vec<u8>; 4] {
     let client = router.accept(NOW, None, String::new());
     router.receive(NOW, client, b"CONNECT {\"headers\":true}\r\nSUB > 1\r\nSUB * q 2\r\n");
     let route = router.add_route(NOW, "peer");
-    let neighbour = Leafnodes(&mut router).accept(NOW, None, String::new(), false);
+    let neighbour = router.accept_leaf(NOW, None, String::new(), false);
     feed(&mut router, neighbour, NEIGHBOUR, &Arc::default());
     let before = router.take_output(neighbour);
 

@@ -107,7 +107,7 @@ fn check_accounts(input: &[u8]) {
     identity.checks_logins = true;
     identity.accounts_without_jetstream = ["A", "B", "C"].map(String::from).into();
     let mut router = Router::new(identity, Limits::default(), 1);
-    sharing().apply(&mut router);
+    router.set_sharing(&sharing());
     let [a, b, c] = ["A", "B", "C"].map(|account| {
         let (client, mut user) = (router.accept(Time::ZERO, None, String::new()), User::default());
         user.account = account.into();

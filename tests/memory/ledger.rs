@@ -9,7 +9,7 @@ use jetwake::ledger::{PER_ALLOCATION, Part};
 use jetwake::options::{ClientOptions, Options};
 use jetwake::status::MemoryUse;
 use jetwake::time::{Duration, Time};
-use jetwake_router::{Accounting, ConnectionId, Identity, Limits, Router};
+use jetwake_router::{ConnectionId, Identity, Limits, Router};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Hooks};
@@ -150,7 +150,7 @@ impl Server {
     fn measure(mut self, part: Part) -> Sizes {
         self.wait(SECOND * 30);
         let of_node = *MemoryUse::of(self.cluster.node(0)).ledger.held();
-        let of_router = *Accounting(self.router()).ledger().held();
+        let of_router = *self.router().ledger().held();
         // Each side hears of the other's counts only in steps.
         let larger = |part: &Part| of_node[*part].max(of_router[*part]);
         let server = &mut self.cluster.servers[0];

@@ -139,7 +139,7 @@ impl Callout {
         let jwt = jwt.map_err(|cause| cause.within("the response"))?;
         let grant = self.admit(now, algorithms, applicant, &user_key, &jwt);
         let mut grant = grant.map_err(|cause| cause.within("the user JWT"))?;
-        self.settings.confine(None, &grant.account, &mut grant.permissions);
+        self.settings.deny_requests(&grant.account, &mut grant.permissions);
         Ok(grant)
     }
 

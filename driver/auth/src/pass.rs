@@ -213,7 +213,7 @@ impl Pass {
         let mut permissions = permissions.cloned().unwrap_or_default();
         let mut is_auth_user = false;
         if let Some(callout) = account.callout() {
-            callout.confine((!is_delegated).then_some(&self.subject), &key, &mut permissions);
+            callout.deny_requests(&key, &mut permissions);
             is_auth_user = !is_delegated && callout.is_served_by(&self.subject, &key);
         }
         let mut labels = Labels::default();

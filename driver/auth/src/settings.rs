@@ -63,17 +63,11 @@ impl CalloutSettings {
         account == self.account && self.is_auth_user(user)
     }
 
-    /// Keeps a user away from the requests, which carry passwords, and from their responses. `login` is
-    /// the name of the configured user whose credentials the server itself has checked, if any.
-    pub fn confine(&self, login: Option<&str>, account: &str, permissions: &mut Permissions) {
-        if account != self.account {
-            return;
-        }
-        permissions.publish.deny.push(CALLOUT_SUBJECT.into());
-        if !login.is_some_and(|user| self.is_auth_user(user)) {
-            let responses = format!("{CALLOUT_INBOX}.>");
-            permissions.publish.deny.push(responses.clone());
-            permissions.subscribe.deny.extend([CALLOUT_SUBJECT.into(), responses]);
+    /// Denies the users of the service's account the subject of the requests, as nats-server does. A leaf then
+    /// learns that it must not send any. The router itself protects the requests and their responses.
+    pub fn deny_requests(&self, account: &str, permissions: &mut Permissions) {
+        if account == self.account {
+            permissions.publish.deny.push(CALLOUT_SUBJECT.into());
         }
     }
 }

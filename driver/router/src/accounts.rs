@@ -2,7 +2,7 @@
 
 use jetwake::sorted::SortedMap;
 
-use crate::seats::Guest;
+use crate::account_limits::Kind;
 use crate::{Identity, Traffic};
 
 /// Maximum accounts that only other nodes have named.
@@ -43,10 +43,10 @@ impl Usage {
         self.clients + self.leaves > 0
     }
 
-    pub(crate) const fn count_mut(&mut self, guest: Guest) -> &mut usize {
-        match guest {
-            Guest::Client => &mut self.clients,
-            Guest::Leaf => &mut self.leaves,
+    pub(crate) const fn count_mut(&mut self, kind: Kind) -> &mut usize {
+        match kind {
+            Kind::Client => &mut self.clients,
+            Kind::Leaf => &mut self.leaves,
         }
     }
 }

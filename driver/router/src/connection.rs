@@ -3,12 +3,13 @@
 use jetwake::Time;
 
 use crate::client::Client;
-use crate::congestion::Wait;
+use crate::connections::Wait;
 use crate::credits::Reading;
 use crate::intake::Turn;
 use crate::memory::Charge;
 use crate::output::Output;
 use crate::route::Route;
+use crate::withheld::Withheld;
 
 /// Identifies a connection until [`Router::remove`](crate::Router::remove). IDs are small, and are
 /// reused.
@@ -18,6 +19,13 @@ pub struct ConnectionId(pub usize);
 impl ConnectionId {
     /// The owner of the subscriptions of a closed connection, until they are removed.
     pub(crate) const GONE: Self = Self(usize::MAX);
+}
+
+/// Identifies a connection for good: a later one with its ID has another number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ConnectionKey {
+    pub(crate) id: ConnectionId,
+    pub(crate) number: u64,
 }
 
 /// Counts of messages, and of the bytes of their headers and payloads.
@@ -35,6 +43,42 @@ impl Traffic {
         self.messages += 1;
         self.bytes += bytes as u64;
     }
+}
+
+/// The router's statistics since its start.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Counters {
+    /// The clients that are connected now.
+    pub clients: usize,
+    /// All clients that have connected.
+    pub total_clients: u64,
+    /// The messages from clients and routes.
+    pub received: Traffic,
+    /// The messages to clients and routes.
+    pub sent: Traffic,
+    /// The connections that were closed because they held too much memory, or took no output.
+    pub slow_consumers: u64,
+    /// The bytes that count against [`Limits::max_client_memory`](crate::Limits::max_client_memory) now.
+    pub client_memory: usize,
+    /// The publishes, subscriptions and deliveries of consumers that permissions have denied.
+    pub denials: u64,
+    /// The connections that were closed for their credentials or their TLS handshake.
+    pub failed_logins: u64,
+    /// The routes among the `slow_consumers`.
+    pub slow_routes: u64,
+    /// The clients that were closed because they did not respond to pings.
+    pub stale_clients: u64,
+    /// The routes that were closed for that reason.
+    pub stale_routes: u64,
+    /// The times that a client was paused for a slow subscriber.
+    pub stalls: u64,
+    /// The subscriptions that clients have made.
+    pub total_subscriptions: u64,
+    /// The leaf connections among the `slow_consumers`.
+    pub slow_leaves: u64,
+    /// The leaf connections that were closed because they did not respond to pings.
+    pub stale_leaves: u64,
 }
 
 #[derive(Debug)]
@@ -62,6 +106,7 @@ pub struct Connection {
     /// The length at which `input` is worth parsing again.
     pub(crate) needs: usize,
     pub(crate) output: Output,
+    pub(crate) withheld: Withheld,
     /// The pending bytes from JetStream, which do not count against `max_pending`.
     pub(crate) exempt: usize,
     pub(crate) is_congested: bool,
@@ -89,6 +134,7 @@ impl Connection {
             input: Vec::new(),
             needs: 0,
             output: Output::default(),
+            withheld: Withheld::default(),
             exempt: 0,
             is_congested: false,
             charged: Charge::default(),
@@ -103,7 +149,7 @@ impl Connection {
 
     /// The bytes that wait to be written.
     pub const fn pending(&self) -> usize {
-        self.output.pending()
+        self.output.pending() + self.withheld.bytes()
     }
 
     /// The length of the operation whose input is incomplete, as far as that is known.
@@ -143,9 +189,13 @@ impl Connection {
 
     /// The name of the other node, if this is a route.
     pub fn route(&self) -> Option<&str> {
+        self.as_route().map(|route| &*route.name)
+    }
+
+    pub(crate) fn as_route(&self) -> Option<&Route> {
         match &self.peer {
             Peer::Client(_) => None,
-            Peer::Route(route) => Some(&route.name),
+            Peer::Route(route) => Some(route),
         }
     }
 

@@ -13,15 +13,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jetwake::Time;
-use jetwake::event::ClientEvent;
 use jetwake::ledger::{Ledger, Part, Stage};
 use jetwake::sorted::{SortedMap, SortedSet};
 use slab::Slab;
 
-use crate::Router;
 use crate::accounts::Space;
 use crate::connection::{Connection, ConnectionId};
-use crate::frame::Frame;
 
 /// The time within which a fast client takes a large message.
 const FAST: Duration = Duration::from_millis(250);
@@ -48,12 +45,23 @@ pub(crate) struct Reading {
 }
 
 #[derive(Debug)]
-struct Ask {
-    space: Space,
-    inbox: Bytes,
-    bytes: u64,
+pub(crate) struct Ask {
+    pub(crate) space: Space,
+    pub(crate) inbox: Bytes,
+    pub(crate) bytes: u64,
     /// The route to the node that asks, unless that is the local one.
-    route: Option<ConnectionId>,
+    pub(crate) route: Option<ConnectionId>,
+}
+
+/// The reader of the inbox for which a node asks.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Reader {
+    /// A local client or leaf connection.
+    Client(ConnectionId),
+    /// A client of the full server behind this route.
+    Behind(ConnectionId),
+    /// It has none that must wait.
+    Unlimited,
 }
 
 #[derive(Debug, Default)]
@@ -72,6 +80,41 @@ pub(crate) struct Credits {
 }
 
 impl Credits {
+    /// Takes a node's request. Returns the route on which the caller must pass it on, if any.
+    pub(crate) fn ask(&mut self, ask: Ask, reader: Reader) -> Option<ConnectionId> {
+        match reader {
+            Reader::Client(client) if self.waiting < MAX_WAITING => {
+                let asks = self.asks.entry(client).or_default();
+                if asks.is_empty() {
+                    self.line.push_back(client);
+                }
+                asks.push_back(ask);
+                self.waiting += 1;
+                self.hasten();
+            }
+            Reader::Behind(route) if self.waiting < MAX_WAITING => {
+                self.forwarded.insert((route, ask.space, ask.inbox));
+                return Some(route);
+            }
+            _ => self.ready.push_back(ask),
+        }
+        None
+    }
+
+    /// Takes the next request that gets its credit now.
+    #[inline]
+    pub(crate) fn next_granted(
+        &mut self,
+        now: Time,
+        connections: &Slab<Connection>,
+        ledger: &Ledger,
+    ) -> Option<Ask> {
+        if take(&mut self.is_due) {
+            self.take_turns(now, connections, ledger);
+        }
+        self.ready.pop_front()
+    }
+
     /// Notes that a waiting client may be able to go on.
     pub(crate) fn hasten(&mut self) {
         self.is_due = !self.line.is_empty();
@@ -166,69 +209,5 @@ impl Credits {
             }
         }
         self.line.extend(served);
-    }
-}
-
-/// Handles the request of the local node, or of the one behind a route.
-pub(crate) fn ask(
-    router: &mut Router,
-    space: Space,
-    inbox: &[u8],
-    bytes: u64,
-    route: Option<ConnectionId>,
-) {
-    let ask = Ask { space, inbox: Bytes::copy_from_slice(inbox), bytes, route };
-    let (Router { table, connections, memory, .. }, mut found) = (&mut *router, Vec::new());
-    table.matching(space, inbox, &mut found);
-    // The reader has the most specific subscription. Any other only observes.
-    let entries = found.iter().map(|id| &table.entries[*id]).filter(|entry| entry.has_clients());
-    let (entry, credits) =
-        (entries.max_by_key(|entry| entry.key.subject.len()), &mut memory.credits);
-    let Some(entry) = entry.filter(|_| credits.waiting < MAX_WAITING) else {
-        return credits.ready.push_back(ask);
-    };
-    let clients = entry.clients.iter().map(|id| table.subscriptions[*id].connection);
-    let clients = clients.chain(entry.local_leaves());
-    let open =
-        clients.filter(|id| connections.get(id.0).is_some_and(|client| client.closed.is_none()));
-    let mut routes = entry.routes.iter().map(|(id, _)| *id).filter(|_| route.is_none());
-    if let Some(client) = open.min_by_key(|id| connections[id.0].exempt) {
-        let asks = credits.asks.entry(client).or_default();
-        if asks.is_empty() {
-            credits.line.push_back(client);
-        }
-        asks.push_back(ask);
-        credits.waiting += 1;
-        credits.hasten();
-    } else if let Some(full) = routes.find(|id| memory.rooms.is_full_behind(space, *id)) {
-        credits.forwarded.insert((full, space, ask.inbox));
-        router.write_frame(full, &Frame::AskForCredit { space, inbox, bytes });
-    } else {
-        credits.ready.push_back(ask);
-    }
-}
-
-/// Sends the credits that are due.
-#[inline]
-pub(crate) fn respond(router: &mut Router) {
-    let credits = &mut router.memory.credits;
-    if take(&mut credits.is_due) {
-        credits.take_turns(router.now, &router.connections, &router.memory.ledger);
-    }
-    while let Some(Ask { space, inbox, route, .. }) = router.memory.credits.ready.pop_front() {
-        match route {
-            None => {
-                // If the client's route is congested, the node hears so before the credit, and pauses.
-                let mut entries = Vec::new();
-                router.table.matching(space, &inbox, &mut entries);
-                entries.into_iter().for_each(|entry| router.review_congestion(entry));
-                router.alert_node(space, ClientEvent::Credit(inbox));
-            }
-            // The ID of a route that has closed may now be another connection's.
-            Some(id) if router.routes.values().any(|open| *open == id) => {
-                router.write_frame(id, &Frame::Credit(space, &inbox));
-            }
-            Some(_) => {}
-        }
     }
 }

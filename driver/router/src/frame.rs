@@ -5,10 +5,11 @@
 //! fields, so that a later version can add both. The frames of a named account have kinds of their
 //! own and begin with the name.
 
+use crate::account_limits::{Category, ConnectionCount, Kind};
 use crate::accounts::{Accounts, Space};
+use crate::envelope::{Audience, Envelope, RoutingSubject};
 use crate::leaves::ClusterId;
 use crate::protocol::{Message, Parsed, Violation};
-use crate::seats::{Guest, Seated, Venue};
 use crate::table::Members;
 
 /// Maximum size of a frame: a message of the highest `max_payload`, with its subjects and groups.
@@ -16,25 +17,9 @@ const MAX_FRAME: usize = 80 << 20;
 /// The bit of a kind that marks the frame of a named account.
 const NAMED: u8 = 0x80;
 const MALFORMED: Violation = "malformed frame";
-
-/// A message on its way to subscribers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Routed<'a> {
-    pub(crate) space: Space,
-    /// The subject that selects the subscribers. They see the message's own.
-    pub(crate) to: &'a [u8],
-    pub(crate) audience: Audience,
-    pub(crate) message: Message<'a>,
-}
-
-/// The subscribers that may receive a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Audience {
-    All,
-    Clients,
-    /// Only the JetStream of each node.
-    Nodes,
-}
+/// The flags of a message beside its audience. A server of 0.4.0 ignores them.
+const FROM_LEAF: u8 = 4;
+const CONFIDENTIAL: u8 = 8;
 
 /// The part of a message's way that a frame covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +47,29 @@ pub(crate) struct Order<'a> {
     pub(crate) hop: &'a [u8],
     /// The cluster behind a leaf connection that has published the message, and so must not get it.
     pub(crate) origin: ClusterId,
+    /// Whether isolated leaf connections must not get it.
+    pub(crate) is_from_leaf: bool,
+    /// Whether it is a request or response of an auth callout.
+    pub(crate) is_confidential: bool,
+}
+
+impl<'a> Order<'a> {
+    pub(crate) fn new(leg: Leg) -> Self {
+        Self {
+            leg,
+            queues: b"",
+            trail: b"",
+            hop: b"",
+            origin: ClusterId::default(),
+            is_from_leaf: false,
+            is_confidential: false,
+        }
+    }
+
+    /// The numbers in the trail.
+    pub(crate) fn numbers(&self) -> impl Iterator<Item = u64> + use<'a> {
+        self.trail.as_chunks().0.iter().copied().map(u64::from_le_bytes)
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -88,7 +96,7 @@ pub(crate) enum Frame<'a> {
         origin: ClusterId,
         weight: u32,
     },
-    Message(Routed<'a>, Order<'a>),
+    Message(Envelope<'a>, Order<'a>),
     /// A monitoring request.
     Request(Space, Message<'a>),
     /// JetStream's response to an operator's request.
@@ -121,8 +129,10 @@ pub(crate) enum Frame<'a> {
     EndPulls(Space, &'a [u8]),
     /// The sender's [`id`](crate::Identity::id).
     ServerId(&'a [u8]),
-    /// The sender's clients or leaf connections in an account that has a [limit](crate::seats) on them.
-    Seated(Venue, Seated),
+    /// The sender's clients or leaf connections in an account that has a [limit](crate::account_limits) on them.
+    Connections(Category, ConnectionCount),
+    /// Revokes the [pulls](crate::pulls) that have this number in their header.
+    RevokePulls(Space, u64),
 }
 
 impl<'a> Frame<'a> {
@@ -131,7 +141,7 @@ impl<'a> Frame<'a> {
         match *self {
             Self::Interest { space, .. }
             | Self::LeafInterest { space, .. }
-            | Self::Message(Routed { space, .. }, _)
+            | Self::Message(Envelope { space, .. }, _)
             | Self::Request(space, _) => space,
             _ => Space::System,
         }
@@ -172,17 +182,18 @@ impl<'a> Frame<'a> {
                 0,
                 &[subject, queue, &origin.0.to_le_bytes(), &weight.to_le_bytes()],
             ),
-            Self::Message(
-                Routed { space, to, audience, message },
-                Order { leg, queues, trail, hop, origin },
-            ) => {
-                let Message { subject, reply, header, payload } = message;
-                let to = if to == subject { &[] } else { to };
-                let flags = match audience {
+            Self::Message(envelope, order) => {
+                let Envelope { space, audience, reply, header, payload, .. } = envelope;
+                let Order { leg, queues, trail, hop, origin, .. } = order;
+                let subject = envelope.shown.text();
+                let to = if envelope.is_delivery() { envelope.to.0 } else { &[] };
+                let mut flags = match audience {
                     Audience::Clients => 0,
                     Audience::All => 1,
                     Audience::Nodes => 3,
                 };
+                flags |= if order.is_from_leaf { FROM_LEAF } else { 0 };
+                flags |= if order.is_confidential { CONFIDENTIAL } else { 0 };
                 let cluster = &origin.0.to_le_bytes();
                 let fields = [subject, reply, header, payload, to, queues, trail, hop, cluster];
                 let count = match origin == ClusterId::default() {
@@ -205,8 +216,9 @@ impl<'a> Frame<'a> {
             Self::Credit(space, inbox) => write(16, space, 0, &[inbox]),
             Self::EndPulls(space, subject) => write(17, space, 0, &[subject]),
             Self::ServerId(id) => write(18, Space::GLOBAL, 0, &[id]),
-            Self::Seated(Venue { space, guest }, Seated { count, newest }) => {
-                let kind = if guest == Guest::Client { 19 } else { 21 };
+            Self::RevokePulls(space, puller) => write(22, space, 0, &[&puller.to_le_bytes()]),
+            Self::Connections(Category { space, kind }, ConnectionCount { count, newest }) => {
+                let kind = if kind == Kind::Client { 19 } else { 21 };
                 write(kind, space, 0, &[&count.to_le_bytes(), &newest.to_le_bytes()])
             }
             Self::Barrier(number) => write(13, Space::GLOBAL, 0, &[&number.to_le_bytes()]),
@@ -284,10 +296,12 @@ impl<'a> Frame<'a> {
             17 => Self::EndPulls(space, next()?),
             18 => Self::ServerId(next()?),
             19 | 21 => {
-                let guest = if kind == 19 { Guest::Client } else { Guest::Leaf };
+                let kind = if kind == 19 { Kind::Client } else { Kind::Leaf };
                 let mut number = || Some(u64::from_le_bytes(next()?.try_into().ok()?));
-                Self::Seated(Venue { space, guest }, Seated { count: number()?, newest: number()? })
+                let count = ConnectionCount { count: number()?, newest: number()? };
+                Self::Connections(Category { space, kind }, count)
             }
+            22 => Self::RevokePulls(space, u64::from_le_bytes(next()?.try_into().ok()?)),
             20 => Self::LeafInterest {
                 space,
                 subject: next()?,
@@ -312,10 +326,17 @@ impl<'a> Frame<'a> {
                 let (queues, trail, hop) =
                     (next()?, next().unwrap_or_default(), next().unwrap_or_default());
                 let origin = next().and_then(|field| field.try_into().ok()).map(u64::from_le_bytes);
-                Self::Message(
-                    Routed { space, to, audience, message },
-                    Order { leg, queues, trail, hop, origin: ClusterId(origin.unwrap_or(0)) },
-                )
+                let order = Order {
+                    leg,
+                    queues,
+                    trail,
+                    hop,
+                    origin: ClusterId(origin.unwrap_or(0)),
+                    is_from_leaf: (flags >> 1) & FROM_LEAF != 0,
+                    is_confidential: (flags >> 1) & CONFIDENTIAL != 0,
+                };
+                let to = RoutingSubject(to);
+                Self::Message(Envelope { to, audience, ..Envelope::new(space, message) }, order)
             }
             _ => Self::Ping,
         })

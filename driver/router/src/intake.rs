@@ -17,8 +17,8 @@ use slab::Slab;
 
 use crate::Limits;
 use crate::accounts::Space;
-use crate::congestion::Wait;
 use crate::connection::{Connection, ConnectionId};
+use crate::connections::Wait;
 
 /// The length beyond which an operation needs a turn.
 const LARGE: usize = 64 << 10;
@@ -120,7 +120,8 @@ impl Intake {
         &mut self,
         now: Time,
         connections: &mut Slab<Connection>,
-        (limits, ledger): (&Limits, &Ledger),
+        limits: &Limits,
+        ledger: &Ledger,
     ) -> Option<ConnectionId> {
         loop {
             let line = self.lines.entry(*self.changed.last()?).or_default();

@@ -2,7 +2,7 @@
 //! cluster, as a state machine without I/O or a clock.
 //!
 //! A [`Router`] has four kinds of neighbours: NATS clients, the routers of the other nodes (over
-//! *routes*), other clusters (over [leaf connections](Leafnodes)), and its own node's JetStream. A driver passes it the bytes that arrive and the node's
+//! *routes*), other clusters (over [leaf connections](Router::accept_leaf)), and its own node's JetStream. A driver passes it the bytes that arrive and the node's
 //! commands, and takes the bytes to write and the node's events.
 //!
 //! * Each subscription gets one copy, and each queue group one in the whole cluster.
@@ -10,6 +10,7 @@
 //!   member of the queue group for it.
 //! * A message from a node's JetStream reaches only clients. The node itself offers it to streams.
 //! * While a leader hands its group over, the clients' messages wait for its successor.
+//! * One function decides whether a message may reach a receiver, and a right that ends takes its open pulls, requests and held messages with it.
 //! * A message leaves its account only through an [import](Sharing), or as an operator's request or the response to it.
 //! * All connections together hold a limited amount of memory; see [`Limits`].
 //!
@@ -25,16 +26,18 @@
 //! ```
 
 mod access;
+mod account_limits;
 mod accounts;
-mod arrival;
 mod barrier;
 mod client;
-mod congestion;
 mod connection;
+mod connections;
 mod credits;
-mod departure;
-mod forward;
+mod envelope;
+mod events;
+mod forwarding;
 mod frame;
+mod gate;
 mod gets;
 mod holds;
 mod imports;
@@ -44,44 +47,41 @@ mod listener;
 mod mappings;
 mod memory;
 mod node;
-mod operator;
 mod output;
 mod policy;
 mod protocol;
-mod publish;
 mod pulls;
+mod replies;
+mod requests;
+mod responses;
 mod rooms;
 mod route;
 mod router;
-mod seats;
 mod sharing;
 mod stamps;
+mod subjects;
+mod subscriptions;
 mod table;
-mod tenancy;
-#[cfg(test)]
-mod tests;
+mod tickets;
 mod trace;
+mod withheld;
 
 use std::time::Duration;
 
 pub use access::{Labels, Permissions, Role, Rules, User};
-pub use arrival::Arrival;
 pub use barrier::Barrier;
 pub use client::Client;
-pub use connection::{Connection, ConnectionId, Traffic};
-pub use departure::Departure;
-pub use leaves::{Greeting, Leaf, LeafSettings, Leafnodes, Remote};
+pub use connection::{Connection, ConnectionId, Counters, Traffic};
+pub use leaves::{Greeting, Leaf, LeafSettings, Remote};
 pub use listener::Listener;
-pub use memory::Accounting;
-pub use operator::Request;
 pub use protocol::Connect;
-pub use router::{Counters, Router};
+pub use requests::Request;
+pub use router::Router;
 pub use sharing::{
     AccountSubjects, Destination, Export, Import, Mapping, ResponseType, Sharing, SharingError,
     SharingKind,
 };
 pub use stamps::STAMP;
-pub use tenancy::Tenancy;
 
 /// The nats-server version that the router announces. Libraries enable features by it.
 pub const NATS_VERSION: &str = "2.15.4";

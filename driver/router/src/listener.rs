@@ -1,13 +1,11 @@
 //! The differences between the clients of the standard listener and those of the one for WebSocket.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
-use jetwake::Time;
 use serde_json::Value;
 
 use crate::client::Door;
-use crate::{ConnectionId, Identity, LeafSettings, Limits, Router};
+use crate::{Identity, LeafSettings, Limits};
 
 /// The settings that each listener has for itself. The fields are those of [`Identity`] and [`Limits`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +32,16 @@ impl Listener {
             identity;
         Self { host, port, advertise, has_tls: tls_required, tls_verify, auth_required, terms }
     }
+
+    /// Sets the fields of an `INFO` that depend on the listener.
+    pub(crate) fn describe(&self, info: &mut Value) {
+        info["host"] = self.host.clone().into();
+        info["port"] = self.port.into();
+        info["auth_required"] = self.auth_required.into();
+        info["tls_required"] = self.has_tls.into();
+        info["tls_available"] = self.has_tls.into();
+        info["tls_verify"] = self.tls_verify.into();
+    }
 }
 
 /// What a listener demands of its clients.
@@ -54,24 +62,11 @@ impl Terms {
         let Identity { checks_logins, reserves_operations, .. } = *identity;
         Self { checks_logins, reserves_operations, auth_timeout, ping_interval, ping_max }
     }
-}
 
-impl Router {
-    /// Like [`accept`](Self::accept), for a client of [`Identity::websocket`]. The driver removes
-    /// and adds the frames.
-    pub fn accept_websocket(
-        &mut self,
-        now: Time,
-        address: Option<SocketAddr>,
-        nonce: String,
-    ) -> ConnectionId {
-        self.add_client(now, address, nonce, Door::WebSocket)
-    }
-
-    pub(crate) fn terms(&self, door: Door) -> Terms {
-        let LeafSettings { auth_timeout, ping_interval, ping_max, .. } = self.identity.leaves;
-        match (door, &self.identity.websocket) {
-            (Door::Leaf { .. }, _) => Terms {
+    pub(crate) const fn at(door: Door, identity: &Identity, limits: &Limits) -> Self {
+        let LeafSettings { auth_timeout, ping_interval, ping_max, .. } = identity.leaves;
+        match (door, &identity.websocket) {
+            (Door::Leaf { .. }, _) => Self {
                 checks_logins: true,
                 reserves_operations: true,
                 auth_timeout,
@@ -79,24 +74,7 @@ impl Router {
                 ping_max,
             },
             (Door::WebSocket, Some(websocket)) => websocket.terms,
-            _ => Terms::new(&self.identity, &self.limits),
+            _ => Self::new(identity, limits),
         }
-    }
-
-    pub(crate) fn terms_of(&self, id: ConnectionId) -> Terms {
-        self.terms(self.connections[id.0].client().map_or(Door::Standard, |client| client.door))
-    }
-
-    /// Sets the fields of an `INFO` that depend on the listener. Upstream: `generateClientInfoJSON`.
-    pub(crate) fn describe_listener(&self, is_websocket: bool, info: &mut Value) {
-        info["tls_available"] = self.identity.tls_available.into();
-        let Some(own) = self.identity.websocket.as_ref().filter(|_| is_websocket) else { return };
-        info["host"] = own.host.clone().into();
-        info["port"] = own.port.into();
-        info["auth_required"] = own.auth_required.into();
-        info["tls_required"] = own.has_tls.into();
-        info["tls_available"] = own.has_tls.into();
-        info["tls_verify"] = own.tls_verify.into();
-        info["connect_urls"] = Some(self.websocket_urls()).filter(|it| !it.is_empty()).into();
     }
 }

@@ -30,7 +30,10 @@ struct Rule {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Mapped {
     To(Vec<u8>),
+    /// Its weight has no destination.
     Dropped,
+    /// The new subject would be longer than a subject can be.
+    TooLong,
 }
 
 impl Rule {
@@ -62,7 +65,7 @@ impl Rule {
 fn apply(transform: &Transform, subject: &[u8], number: u64) -> Mapped {
     match transform.apply(subject, number) {
         Ok(mapped) => Mapped::To(mapped.unwrap_or_else(|| subject.into())),
-        Err(_) => Mapped::Dropped,
+        Err(_) => Mapped::TooLong,
     }
 }
 

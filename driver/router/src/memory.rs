@@ -8,12 +8,12 @@ use jetwake::event::ClientEvent;
 use jetwake::ids::ByteCount;
 use jetwake::ledger::{Holdings, Ledger, Part, Stage};
 
+use crate::Limits;
 use crate::accounts::Space;
 use crate::connection::{Connection, Peer};
 use crate::credits::Credits;
 use crate::output::Payloads;
 use crate::rooms::Rooms;
-use crate::{Limits, Router};
 
 /// The unwritten bytes from which a client counts as slow while memory is short.
 const SHORT_MARK: usize = 256 << 10;
@@ -70,9 +70,9 @@ impl Charge {
             }
             Some(client) => Self {
                 space: Some(client.space),
-                output: connection.output.own(),
+                output: connection.output.own() + connection.withheld.bytes(),
                 input: connection.input.len(),
-                other: client.held + client.responses.bytes,
+                other: client.held + client.responses.bytes(),
                 exempt: connection.exempt,
                 behind: connection.pending().saturating_sub(connection.exempt + SHORT_MARK),
                 of_routes: 0,
@@ -93,6 +93,9 @@ pub(crate) struct ClientMemory {
     /// The two pieces of [`Part::Requests`]: the queues for the node, and its unanswered requests.
     queued: usize,
     backlog: u64,
+    /// The two pieces of [`Part::Subscriptions`]: the subscriptions with all that they cause, and the pulls.
+    subscriptions: u64,
+    pulls: u64,
     own: Holdings,
     of_node: Holdings,
     /// What the node has been told, once it runs.
@@ -113,7 +116,7 @@ impl ClientMemory {
 
     /// Replaces what the router holds for a part.
     #[inline]
-    pub(crate) fn hold(&mut self, part: Part, bytes: u64) {
+    fn hold(&mut self, part: Part, bytes: u64) {
         self.own[part] = bytes;
         if self.ledger.set(part, bytes.saturating_add(self.of_node[part])) {
             self.follow_ledger();
@@ -161,6 +164,23 @@ impl ClientMemory {
     pub(crate) fn count_queued(&mut self, before: usize, now: usize) {
         self.queued = self.queued + now - before;
         self.hold(Part::Requests, self.queued as u64 + self.backlog);
+    }
+
+    /// Replaces the bytes of the requests that the node has taken and not answered.
+    pub(crate) fn count_backlog(&mut self, bytes: u64) {
+        if replace(&mut self.backlog, bytes) != bytes {
+            self.count_queued(0, 0);
+        }
+    }
+
+    pub(crate) fn count_subscriptions(&mut self, bytes: u64) {
+        self.subscriptions = bytes;
+        self.hold(Part::Subscriptions, self.subscriptions + self.pulls);
+    }
+
+    pub(crate) fn count_pulls(&mut self, bytes: u64) {
+        self.pulls = bytes;
+        self.count_subscriptions(self.subscriptions);
     }
 
     /// The connections get several floors, because an operator needs one to remove data.
@@ -272,23 +292,5 @@ impl ClientMemory {
         }
         let share = self.ledger.first_limit(Part::Deliveries) / 2 / self.readers.max(1) as u64;
         share.max(self.ledger.small_message()).min(usual as u64) as usize
-    }
-}
-
-/// A router's side of the server's [ledger](jetwake::ledger).
-#[derive(Debug)]
-pub struct Accounting<'a>(pub &'a mut Router);
-
-impl Accounting<'_> {
-    /// What the router holds, and under a budget also what the node has reported.
-    pub const fn ledger(&self) -> &Ledger {
-        &self.0.memory.ledger
-    }
-
-    /// Replaces the bytes of the requests that the node has taken and not answered.
-    pub fn note_backlog(&mut self, bytes: u64) {
-        if replace(&mut self.0.memory.backlog, bytes) != bytes {
-            self.0.memory.count_queued(0, 0);
-        }
     }
 }

@@ -1,30 +1,20 @@
-//! The router's interface to its own node's JetStream, for which it stands in for a leaf connection.
+//! The events that wait for the local node's JetStream, in one queue for each account.
 
 use std::collections::VecDeque;
 use std::mem::{replace, take};
 
 use bytes::{Bytes, BytesMut};
-use jetwake::Time;
-use jetwake::command::ClientCommand;
 use jetwake::event::{ClientEvent, ClientMessage};
 use jetwake::ledger::Part;
 use jetwake::sorted::SortedSet;
 
-use crate::Router;
-use crate::accounts::Space;
-use crate::congestion::{HIGH_MARK, ROUTE_MARK, Strain, Wait};
+use crate::accounts::{Accounts, Space};
 use crate::connection::ConnectionId;
-use crate::credits;
-use crate::forward::Origin;
-use crate::frame::{Audience, Frame, Routed};
+use crate::connections::{Connections, HIGH_MARK, ROUTE_MARK, Wait};
+use crate::frame::Frame;
 use crate::gets::{GetLane, Sender};
-use crate::holds;
-use crate::imports::{self, Requester};
-use crate::leaves::{self, INTEREST_BYTES};
-use crate::operator::is_ticket;
-use crate::protocol::{Message, is_one_argument};
-use crate::pulls;
-use crate::table::{Entry, Key, Members};
+use crate::protocol::Message;
+use crate::table::Key;
 
 /// The bytes that an event counts beyond its contents.
 const EVENT_OVERHEAD: usize = 160;
@@ -32,10 +22,6 @@ const EVENT_OVERHEAD: usize = 160;
 const KEPT_EVENTS: usize = 4096;
 /// The size of a buffer that small messages share.
 const SHARED_BYTES: usize = 32 << 10;
-
-/// The size from which the node's payload is not copied, so that its consumers share it. A smaller one
-/// could keep a far larger buffer alive.
-const UNCOPIED_FROM: usize = 256 << 10;
 
 /// The events of one account that the node has not taken yet.
 #[derive(Debug, Default)]
@@ -80,6 +66,25 @@ impl NodeQueue {
         self.events.push_back((event, bytes + EVENT_OVERHEAD));
     }
 
+    /// Counts the growth from `before`. Returns whether the other nodes must now learn that the queue is full.
+    fn note_growth(&mut self, connections: &mut Connections, number: u32, before: usize) -> bool {
+        let Connections { memory, pressure, .. } = connections;
+        memory.count_queued(before, self.bytes);
+        if self.bytes < memory.queue_mark(Part::Requests, HIGH_MARK) {
+            return false;
+        }
+        self.is_full = true;
+        if pressure.client.is_some() || self.bytes >= memory.queue_mark(Part::Requests, ROUTE_MARK)
+        {
+            pressure.wait = Some(Wait::Node(number));
+        }
+        pressure.client.is_none() && !replace(&mut self.is_announced, true)
+    }
+
+    pub(crate) fn alert(&mut self, event: ClientEvent) {
+        self.alerts.push_back(event);
+    }
+
     pub(crate) fn push_interest(&mut self, Key { subject, queue, .. }: Key, present: bool) {
         let bytes = subject.len() + queue.len();
         self.push(ClientEvent::Interest { subject, queue, present }, bytes);
@@ -110,242 +115,115 @@ impl NodeQueue {
     }
 }
 
-/// Passes the node an event that concerns no account.
-pub(crate) fn tell_node(router: &mut Router, event: ClientEvent) {
-    if router.has_node {
-        router.node[0].alerts.push_back(event);
-        router.busy_accounts.insert(0);
-    }
+#[derive(Debug)]
+pub(crate) struct NodeQueues {
+    /// The queue of each account that has JetStream, by its number.
+    queues: Vec<NodeQueue>,
+    /// The numbers of those that have events.
+    busy: SortedSet<u32>,
+    /// Whether a node takes the events.
+    pub(crate) has_node: bool,
+    /// Whether the node has ended its subscriptions for good.
+    pub(crate) is_withdrawn: bool,
 }
 
-impl Router {
-    /// Whether [`node_event`](Self::node_event) has an event.
-    pub fn has_node_events(&self, account: u32) -> bool {
-        self.busy_accounts.contains(&account)
+impl NodeQueues {
+    pub(crate) fn new() -> Self {
+        let queues = vec![NodeQueue::default()];
+        Self { queues, busy: SortedSet::new(), has_node: true, is_withdrawn: false }
     }
 
-    /// The numbers of the accounts that have events.
-    pub fn busy_accounts(&self) -> impl Iterator<Item = u32> {
-        self.busy_accounts.iter().copied()
+    /// Adds the queue of the account with the next number.
+    pub(crate) fn add_account(&mut self) {
+        self.queues.push(NodeQueue::default());
     }
 
-    /// Whether an account's next event is about congestion. The node should take that even while it
-    /// has no room for messages.
-    pub fn has_node_alert(&self, account: u32) -> bool {
-        self.node.get(account as usize).is_some_and(|queue| !queue.alerts.is_empty())
+    pub(crate) fn is_busy(&self, number: u32) -> bool {
+        self.busy.contains(&number)
     }
 
-    /// Whether an account's next message is a get that passes the messages of other connections. The
-    /// node should take that even while it has no room for publishes.
-    pub fn has_node_get(&self, account: u32) -> bool {
-        self.node
-            .get(account as usize)
-            .is_some_and(|it| !it.gets.is_empty() && it.held_by.is_empty())
+    pub(crate) fn busy(&self) -> impl Iterator<Item = u32> {
+        self.busy.iter().copied()
     }
 
-    /// Follows the accounts of the identity. One that gains JetStream may have subscribers already.
-    pub(crate) fn configure_accounts(&mut self) {
-        let before: Vec<_> = self.accounts.spaces().collect();
-        let newly_served = self.accounts.configure(&self.identity);
-        let after: Vec<_> = self.accounts.spaces().collect();
-        for removed in before.into_iter().filter(|space| after.binary_search(space).is_err()) {
-            crate::imports::forget_requests(self, removed);
+    pub(crate) fn has_alert(&self, number: u32) -> bool {
+        self.queues.get(number as usize).is_some_and(|queue| !queue.alerts.is_empty())
+    }
+
+    pub(crate) fn has_get(&self, number: u32) -> bool {
+        let queue = self.queues.get(number as usize);
+        queue.is_some_and(|queue| !queue.gets.is_empty() && queue.held_by.is_empty())
+    }
+
+    /// Passes the node an event that concerns no account.
+    pub(crate) fn tell(&mut self, event: ClientEvent) {
+        if self.has_node {
+            self.queues[0].alert(event);
+            self.busy.insert(0);
         }
-        for space in newly_served {
-            self.node.push(NodeQueue::default());
-            let entries = self
-                .table
-                .entries
-                .iter()
-                .filter(|(_, it)| it.key.space == space && it.has_clients());
-            for key in entries.map(|(_, entry)| entry.key.clone()).collect::<Vec<_>>() {
-                self.send_to_node(space, |queue| queue.push_interest(key, true));
-            }
-        }
-        leaves::refresh(self);
     }
 
-    pub(crate) fn alert_node(&mut self, space: Space, event: ClientEvent) {
-        self.send_to_node(space, |queue| queue.alerts.push_back(event));
-    }
-
-    /// Adds to the queue of an account, if the node serves it.
-    pub(crate) fn send_to_node(&mut self, space: Space, push: impl FnOnce(&mut NodeQueue)) {
-        let Some(number) = self.accounts.served_as(space).filter(|_| self.has_node) else { return };
-        let (queue, pressure) = (&mut self.node[number as usize], &mut self.congestion.pressure);
-        let (was_idle, before) = (queue.is_idle(), queue.bytes);
-        push(queue);
+    /// Changes the queue of an account, if the node serves it. The sender of the current input stalls if that
+    /// fills it.
+    #[inline]
+    pub(crate) fn send(
+        &mut self,
+        accounts: &Accounts,
+        connections: &mut Connections,
+        space: Space,
+        change: impl FnOnce(&mut NodeQueue),
+    ) {
+        let Some(number) = accounts.served_as(space).filter(|_| self.has_node) else { return };
+        let queue = &mut self.queues[number as usize];
+        let was_idle = queue.is_idle();
+        let before = queue.bytes;
+        change(queue);
         match (was_idle, queue.is_idle()) {
-            (true, false) => _ = self.busy_accounts.insert(number),
-            (false, true) => _ = self.busy_accounts.remove(&number),
+            (true, false) => _ = self.busy.insert(number),
+            (false, true) => _ = self.busy.remove(&number),
             _ => {}
         }
-        if queue.bytes == before {
-            return;
-        }
-        self.memory.count_queued(before, queue.bytes);
-        if queue.bytes < self.memory.queue_mark(Part::Requests, HIGH_MARK) {
-            return;
-        }
-        queue.is_full = true;
-        if pressure.client.is_some()
-            || queue.bytes >= self.memory.queue_mark(Part::Requests, ROUTE_MARK)
-        {
-            pressure.wait = Some(Wait::Node(number));
-        }
-        if pressure.client.is_none() && !replace(&mut queue.is_announced, true) {
-            self.broadcast(&Frame::Full(space, true));
+        if queue.bytes != before && queue.note_growth(connections, number, before) {
+            connections.broadcast(accounts, &Frame::Full(space, true));
         }
     }
 
-    /// Declares that no node will take events, so that the router keeps none.
-    pub const fn run_without_node(&mut self) {
-        self.has_node = false;
-    }
-
-    /// Takes the next event of the account with this number, which is 0 for the global one. The node
-    /// has had `ClientEvent::Connected` for it from the driver. While the node takes none, the
-    /// connections that send to that account's JetStream stall.
-    pub fn node_event(&mut self, account: u32) -> Option<ClientEvent> {
-        let queue = self.node.get_mut(account as usize).filter(|it| !it.is_idle())?;
+    /// Takes the next event of an account. Returns with it whether that has let stalled connections go on.
+    pub(crate) fn pop(
+        &mut self,
+        accounts: &Accounts,
+        connections: &mut Connections,
+        number: u32,
+    ) -> Option<(ClientEvent, bool)> {
+        let queue = self.queues.get_mut(number as usize).filter(|queue| !queue.is_idle())?;
         let before = queue.bytes;
-        let mut event = queue.pop()?;
-        self.memory.count_queued(before, queue.bytes);
-        // The router's subjects have no domain, but a node in a domain expects it in API requests.
-        if let ClientEvent::Message(ClientMessage { subject, .. }) = &mut event
-            && !self.identity.domain.is_empty()
-            && let Some(rest) = subject.strip_prefix(b"$JS.API.")
-        {
-            *subject =
-                [&b"$JS."[..], self.identity.domain.as_bytes(), b".API.", rest].concat().into();
-        }
+        let event = queue.pop()?;
+        connections.memory.count_queued(before, queue.bytes);
         if queue.is_idle() {
-            self.busy_accounts.remove(&account);
+            self.busy.remove(&number);
         }
-        if queue.is_full && queue.bytes <= self.memory.queue_mark(Part::Requests, HIGH_MARK) / 2 {
+        let has_drained = queue.is_full
+            && queue.bytes <= connections.memory.queue_mark(Part::Requests, HIGH_MARK) / 2;
+        if has_drained {
             queue.is_full = false;
             if take(&mut queue.is_announced)
-                && let Some(space) = self.accounts.served(account)
+                && let Some(space) = accounts.served(number)
             {
-                self.broadcast(&Frame::Full(space, false));
+                connections.broadcast(accounts, &Frame::Full(space, false));
             }
-            self.resume(Wait::Node(account));
-            self.sweep();
+            connections.resume(Wait::Node(number));
         }
-        Some(event)
+        Some((event, has_drained))
     }
 
-    /// Whether any route has much unwritten output. The node's events say which deliveries must pause.
-    pub fn is_congested(&self) -> bool {
-        self.routes.values().any(|id| {
-            self.connections[id.0].pending() >= self.memory.queue_mark(Part::Routes, HIGH_MARK)
-        })
-    }
-
-    /// Performs a command of the node.
-    pub fn perform(&mut self, now: Time, command: &ClientCommand) {
-        self.now = now;
-        let (number, command) = match command {
-            ClientCommand::ForAccount(number, command) => (*number, &**command),
-            command => (0, command),
-        };
-        if let ClientCommand::Holds(part, bytes) = *command {
-            self.memory.note_node(part, bytes);
-            return self.sweep();
+    /// Drops all events, and the queues of the further accounts.
+    pub(crate) fn clear(&mut self, accounts: &Accounts, connections: &mut Connections) {
+        for number in 0..self.queues.len() as u32 {
+            self.queues[number as usize].held_by.clear();
+            // Taking the events resumes the connections that they have stalled.
+            while self.pop(accounts, connections, number).is_some() {}
         }
-        let Some(space) = self.accounts.served(number) else { return };
-        match command {
-            ClientCommand::Subscribe { subject, queue }
-            | ClientCommand::Unsubscribe { subject, queue } => {
-                let mapped = self.without_domain(subject);
-                let subject = mapped.as_deref().unwrap_or(subject);
-                let entry = self.table.entry(Key::new(space, subject, queue));
-                let subscribes =
-                    matches!(command, ClientCommand::Subscribe { .. }) && !self.is_node_withdrawn;
-                self.change_entry(entry, |entry| entry.node = subscribes);
-                self.memory.rooms.start(space, &self.memory.ledger);
-                if let Some(first) = self.memory.link() {
-                    tell_node(self, first);
-                }
-            }
-            ClientCommand::Hold { name, subjects } => {
-                holds::begin_everywhere(self, space, name, subjects)
-            }
-            ClientCommand::Release(name) => {
-                self.broadcast(&Frame::Release(space, name.as_bytes()));
-                holds::release(self, space, name.as_bytes());
-            }
-            ClientCommand::EndPulls(subject) => {
-                self.broadcast(&Frame::EndPulls(space, subject));
-                pulls::end(self, space, subject);
-            }
-            ClientCommand::Reroute(message) => holds::route(self, space, message, None),
-            ClientCommand::AskForCredit(inbox, bytes) => {
-                credits::ask(self, space, inbox, bytes.get(), None)
-            }
-            ClientCommand::RoomUsed => self.memory.rooms.note_used(space),
-            ClientCommand::Publish(ClientMessage { subject, header, payload, .. })
-                if is_ticket(subject) =>
-            {
-                let response = Message { subject, reply: b"", header, payload };
-                if !self.complete_trace(space, &response) && !self.redeem_ticket(response) {
-                    self.broadcast(&Frame::Response(response));
-                }
-            }
-            ClientCommand::Publish(message) => self.send_for_node(space, &message.subject, message),
-            ClientCommand::PublishToSystem(message) => {
-                self.send_for_node(Space::System, &message.subject, message)
-            }
-            // Every queue group that matches gets a copy, so the named one needs no special case.
-            ClientCommand::Deliver { to, message, .. } => self.send_for_node(space, to, message),
-            _ => {}
-        }
-        self.sweep();
-    }
-
-    fn send_for_node(&mut self, space: Space, to: &[u8], message: &ClientMessage) {
-        let ClientMessage { subject, reply, header, payload } = message;
-        // A stored subject can hold any bytes. A consumer must still get past its message.
-        let subject = if subject.is_empty() || !is_one_argument(subject) { to } else { subject };
-        if is_one_argument(to) && is_one_argument(reply) {
-            let message = Message { subject, reply, header, payload };
-            let routed = Routed { space, to, audience: Audience::Clients, message };
-            let origin = Origin::Node((payload.len() >= UNCOPIED_FROM).then_some(payload));
-            self.forward(origin, &routed);
-            imports::cross(self, Requester::server(origin, &routed), &routed);
-        }
-    }
-
-    /// Changes the subscribers of an entry, and reports the change to the routes and to the node.
-    pub(crate) fn change_entry(&mut self, id: usize, change: impl FnOnce(&mut Entry)) {
-        let entry = &mut self.table.entries[id];
-        let before: (Members, bool) = (entry.local(), entry.has_clients());
-        let had_subscribers = entry.has_subscribers();
-        self.leaves.bytes -= entry.leaves.len() * INTEREST_BYTES;
-        change(entry);
-        self.leaves.bytes += entry.leaves.len() * INTEREST_BYTES;
-        if entry.strain != Strain::default() || entry.routes.iter().any(|(_, it)| it.are_congested)
-        {
-            self.review_congestion(id);
-        }
-        let entry = &self.table.entries[id];
-        let (members, present, key) = (entry.local(), entry.has_clients(), entry.key.clone());
-        let has_subscribers = entry.has_subscribers();
-        self.table.prune(id);
-        self.table.plan_release(self.now);
-        pulls::count(self);
-        if members != before.0 {
-            self.announce(&key, members);
-        }
-        if present != before.1 {
-            self.send_to_node(key.space, |queue| queue.push_interest(key.clone(), present));
-        }
-        if has_subscribers != had_subscribers {
-            imports::follow(self, id, &key, has_subscribers);
-        }
-        if before.1 && !present {
-            imports::note_lost_interest(self, &key);
-        }
-        leaves::follow(self, id, &key);
+        self.queues.truncate(1);
+        self.busy.clear();
     }
 }

@@ -4,14 +4,11 @@
 
 use std::sync::{Arc, Weak};
 
+use jetwake::FilterTree;
 use jetwake::sorted::SortedMap;
 use jetwake::subject::{is_subset, matches};
-use jetwake::{FilterTree, Time};
 
 use crate::access::User;
-
-/// The memory of a permitted response, besides its subject.
-const RESPONSE_BYTES: usize = 96;
 
 /// The rules for one subject filter.
 #[derive(Debug, Default)]
@@ -87,6 +84,18 @@ impl Policy {
             && !self.may_not_publish.any(subject, |_| true)
     }
 
+    /// Whether two policies let their users send and get the same messages.
+    pub(crate) fn grants_the_same(&self, other: &Self) -> bool {
+        let (own, other) = (&self.user, &other.user);
+        own.permissions == other.permissions
+            && own.role == other.role
+            && own.is_auth_user == other.is_auth_user
+    }
+
+    pub(crate) fn hides_any(&self) -> bool {
+        !self.may_not_subscribe.0.is_empty()
+    }
+
     /// Whether a subscriber in this queue group must not get a subject.
     pub(crate) fn hides(&self, subject: &[u8], queue: &[u8]) -> bool {
         self.may_not_subscribe.any(subject, |rule| rule.covers(queue))
@@ -135,50 +144,5 @@ impl Policies {
         let policy = known.upgrade().unwrap_or_else(|| Arc::new(Policy::new(user)));
         *known = Arc::downgrade(&policy);
         policy
-    }
-}
-
-/// The reply subjects to which a client with `allow_responses` may publish.
-#[derive(Debug, Default)]
-pub(crate) struct Responses {
-    /// The expiry and the remaining uses of each.
-    open: SortedMap<Box<[u8]>, (Time, u64)>,
-    prune_at: usize,
-    pub(crate) bytes: usize,
-}
-
-impl Responses {
-    /// Notes the reply subject of a message that the client receives.
-    pub(crate) fn allow(&mut self, policy: &Policy, now: Time, reply: &[u8]) {
-        let Some((uses @ 1.., time)) = policy.user.permissions.responses else { return };
-        if reply.is_empty() || policy.allows_publish(reply) {
-            return;
-        }
-        if self.open.len() >= self.prune_at {
-            self.expire(now);
-        }
-        if self.open.insert(reply.into(), (now + time, uses)).is_none() {
-            self.bytes += reply.len() + RESPONSE_BYTES;
-        }
-    }
-
-    pub(crate) fn expire(&mut self, now: Time) {
-        for (reply, _) in self.open.extract_if(.., |_, (until, _)| *until <= now) {
-            self.bytes -= reply.len() + RESPONSE_BYTES;
-        }
-        self.prune_at = 2 * self.open.len() + 64;
-    }
-
-    /// Uses up one response. Returns whether there was one.
-    pub(crate) fn take(&mut self, now: Time, subject: &[u8]) -> bool {
-        let Some((_, uses)) = self.open.get_mut(subject).filter(|(until, _)| now < *until) else {
-            return false;
-        };
-        *uses -= 1;
-        if *uses == 0 {
-            self.open.remove(subject);
-            self.bytes -= subject.len() + RESPONSE_BYTES;
-        }
-        true
     }
 }

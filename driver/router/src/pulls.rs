@@ -1,20 +1,27 @@
-//! Remembers where the local clients await the messages of their pulls on other servers.
+//! Ends the pulls of clients, so that they pull again.
 //!
-//! A consumer with one replica cannot tell its successor who waits for it. The successor therefore has every
-//! router end those pulls, and their clients pull again at once instead of waiting for a missed heartbeat.
+//! A consumer with one replica cannot tell its successor who waits for it. So each router remembers where its
+//! clients await the messages of their pulls on other servers. The successor has every router end those pulls, and
+//! their clients pull again at once instead of waiting for a missed heartbeat.
+//!
+//! A pull must not outlast the right to make it. So it has its client's number in a header. When the client's
+//! rights change, every node ends the pulls with that number, and the client gets a new one.
 
 use std::time::Duration;
 
 use jetwake::Time;
-use jetwake::ledger::Part;
 use jetwake::sorted::SortedMap;
+use jetwake::stream::header_field;
+use jetwake::subject::PULLER;
 
 use crate::accounts::Space;
-use crate::protocol::Message;
-use crate::{ConnectionId, Router};
+use crate::connection::ConnectionKey;
+use crate::envelope::Envelope;
+use crate::protocol::number;
+use crate::subjects::NEXT;
 
-pub(crate) const NEXT: &[u8] = b"$JS.API.CONSUMER.MSG.NEXT.";
-const LEADERSHIP_CHANGE: &[u8] = b"NATS/1.0 409 Leadership Change\r\n\r\n";
+/// The header of the status after which a client pulls again.
+pub(crate) const LEADERSHIP_CHANGE: &[u8] = b"NATS/1.0 409 Leadership Change\r\n\r\n";
 /// The least time for which a pull is remembered. The clients' pulls expire after 30 s.
 const KEEP: Duration = Duration::from_mins(1);
 /// Maximum bytes of all remembered pulls. A further client finds out by its heartbeats.
@@ -22,12 +29,13 @@ const MAX_BYTES: usize = 16 << 20;
 /// The memory of a consumer's entry and of a pull, beside their subjects.
 const CONSUMER_BYTES: usize = 200;
 const PULL_BYTES: usize = 100;
+const REVOCATION_BYTES: usize = 32;
 
 /// A client's last pull of a consumer.
 #[derive(Debug)]
-struct Pull {
-    client: ConnectionId,
-    inbox: Box<[u8]>,
+pub(crate) struct Pull {
+    pub(crate) client: ConnectionKey,
+    pub(crate) inbox: Box<[u8]>,
     sent: Time,
 }
 
@@ -39,7 +47,9 @@ pub(crate) struct Pulls {
     /// By their subjects.
     all: SortedMap<Space, SortedMap<Box<[u8]>, OfConsumer>>,
     bytes: usize,
-    pub(crate) prune_at: Option<Time>,
+    /// The revoked numbers, each with the time of that. A leader may still pass such a pull to its successor.
+    revoked: SortedMap<u64, Time>,
+    prune_at: Option<Time>,
 }
 
 fn bytes_of(subject: &[u8], pulls: &OfConsumer) -> usize {
@@ -48,11 +58,44 @@ fn bytes_of(subject: &[u8], pulls: &OfConsumer) -> usize {
 }
 
 impl Pulls {
-    pub(crate) const fn bytes(&self) -> u64 {
-        self.bytes as u64
+    pub(crate) fn bytes(&self) -> u64 {
+        (self.bytes + self.revoked.len() * REVOCATION_BYTES) as u64
     }
 
-    fn insert(&mut self, space: Space, subject: &[u8], number: u64, pull: Pull) {
+    pub(crate) const fn deadline(&self) -> Option<Time> {
+        self.prune_at
+    }
+
+    pub(crate) fn revoke(&mut self, now: Time, puller: u64) {
+        self.revoked.insert(puller, now);
+        self.prune_at.get_or_insert(now + KEEP);
+    }
+
+    /// Whether a header is that of a revoked pull.
+    pub(crate) fn is_revoked(&self, header: &[u8]) -> bool {
+        let puller = header_field(header, PULLER).and_then(number);
+        puller.is_some_and(|puller| self.revoked.contains_key(&puller))
+    }
+
+    /// Notes a client's message that leaves on a route. Returns whether it is remembered as a pull.
+    #[inline]
+    pub(crate) fn note(
+        &mut self,
+        now: Time,
+        client: ConnectionKey,
+        message: &Envelope<'_>,
+    ) -> bool {
+        let is_noted =
+            message.to.starts_with(NEXT) && !message.reply.is_empty() && self.bytes < MAX_BYTES;
+        if is_noted {
+            let pull = Pull { client, inbox: message.reply.into(), sent: now };
+            self.insert(message.space, &message.to, pull);
+        }
+        is_noted
+    }
+
+    fn insert(&mut self, space: Space, subject: &[u8], pull: Pull) {
+        let number = pull.client.number;
         let consumers = self.all.entry(space).or_default();
         if !consumers.contains_key(subject) {
             self.bytes += CONSUMER_BYTES + subject.len();
@@ -64,10 +107,11 @@ impl Pulls {
         self.bytes -= earlier.map_or(0, |earlier| PULL_BYTES + earlier.inbox.len());
     }
 
-    fn take(&mut self, space: Space, subject: &[u8]) -> OfConsumer {
+    /// Takes the last pull of each client to a subject.
+    pub(crate) fn take(&mut self, space: Space, subject: &[u8]) -> Vec<Pull> {
         let pulls = self.all.get_mut(&space).and_then(|consumers| consumers.remove(subject));
         self.bytes -= pulls.as_ref().map_or(0, |pulls| bytes_of(subject, pulls));
-        pulls.unwrap_or_default()
+        pulls.unwrap_or_default().into_values().collect()
     }
 
     /// Forgets the old pulls, if that is due.
@@ -84,37 +128,7 @@ impl Pulls {
             });
             !consumers.is_empty()
         });
-        self.prune_at = (!self.all.is_empty()).then(|| now + KEEP);
+        self.revoked.retain(|_, since| now < *since + KEEP);
+        self.prune_at = (!self.all.is_empty() || !self.revoked.is_empty()).then(|| now + KEEP);
     }
-}
-
-/// Notes a message that leaves on a route, if it is a local client's pull.
-#[inline]
-pub(crate) fn note(router: &mut Router, space: Space, message: &Message<'_>) {
-    let is_pull = message.subject.starts_with(NEXT) && !message.reply.is_empty();
-    let Some(client) = router.congestion.pressure.client.filter(|_| is_pull) else { return };
-    if router.pulls.bytes < MAX_BYTES {
-        let pull = Pull { client, inbox: message.reply.into(), sent: router.now };
-        router.pulls.insert(space, message.subject, router.connections[client.0].number, pull);
-        count(router);
-    }
-}
-
-/// Tells the local clients that their pulls to a subject have ended.
-pub(crate) fn end(router: &mut Router, space: Space, subject: &[u8]) {
-    for (number, Pull { client, inbox, .. }) in router.pulls.take(space, subject) {
-        let connection = router.connection(client);
-        if connection.is_some_and(|held| held.number == number && held.closed().is_none()) {
-            router.answer(client, &inbox, LEADERSHIP_CHANGE, b"");
-        }
-    }
-    count(router);
-}
-
-/// Brings the ledger up to date. It counts the state of pulls, imports and leaves among the subscriptions.
-pub(crate) fn count(router: &mut Router) {
-    let of_others = router.imports.bytes() + router.replies.bytes() + router.leaves.bytes as u64;
-    router
-        .memory
-        .hold(Part::Subscriptions, router.table.bytes() + router.pulls.bytes() + of_others);
 }

@@ -1,148 +1,84 @@
-//! The router's connections: their input, output, timers and memory.
+//! The router: it owns the parts, passes each input to those that it concerns, and does what they return.
 //!
-//! A connection that must close while a message is being forwarded is only marked. `sweep` removes
-//! its subscriptions afterwards, so the table never changes during a lookup. It removes a large
-//! number in steps.
+//! Each part owns its state. Three handlers borrow the parts that one job needs: [`Subscriptions`], [`Forwarding`]
+//! and [`Handshake`]. The [`Gate`] only reads.
+
+mod accounts;
+mod clients;
+mod events;
+mod held;
+mod imports;
+mod leaves;
+mod listings;
+mod logins;
+mod node;
+mod pages;
+mod publish;
+mod requests;
+mod routes;
+#[cfg(test)]
+mod tests;
 
 use std::collections::VecDeque;
-use std::mem::take;
 use std::time::Duration;
 
 use bytes::Bytes;
 use jetwake::Time;
-use jetwake::ledger::Part;
+use jetwake::ledger::Ledger;
 use jetwake::random::Random;
-use jetwake::sorted::{SortedMap, SortedSet};
-use slab::Slab;
 
+use crate::account_limits::AccountLimits;
 use crate::accounts::Accounts;
-use crate::congestion::{CLIENT_MARK, Congestion, HIGH_MARK, Pressure};
-use crate::connection::{Connection, ConnectionId, Peer, Traffic};
-use crate::credits;
+use crate::connections::Connections;
+use crate::events::Events;
+use crate::forwarding::{Forwarding, Scratch};
 use crate::frame::Frame;
-use crate::holds::{self, Holds};
-use crate::imports::{self, Imports, Replies};
-use crate::intake::Intake;
-use crate::leaves::{self, Leaves};
-use crate::memory::{Charge, ClientMemory};
-use crate::node::{NodeQueue, tell_node};
-use crate::operator::{Events, Requests, Tickets};
-use crate::output::Output;
+use crate::gate::Gate;
+use crate::holds::Holds;
+use crate::imports::Imports;
+use crate::leaves::Handshake;
+use crate::node::NodeQueues;
 use crate::policy::Policies;
-use crate::protocol::{AUTHORIZATION, Parsed};
-use crate::pulls::{self, Pulls};
+use crate::protocol::Parsed;
+use crate::pulls::Pulls;
+use crate::replies::Replies;
+use crate::requests::Requests;
 use crate::rooms::News;
-use crate::route::MAX_ROUTE_PENDING;
-use crate::seats::Seats;
 use crate::stamps::Stamps;
+use crate::subscriptions::{Branches, ORPHANS_PER_STEP, Shadows, Subscriptions};
 use crate::table::Table;
+use crate::tickets::Tickets;
 use crate::trace::Traces;
-use crate::{Barrier, Identity, Limits};
+use crate::{Connection, ConnectionId, Counters, Identity, Limits};
 
-pub(crate) const SLOW_CONSUMER: &str = "Slow Consumer (Pending Bytes)";
-/// The subscriptions of closed connections that one step removes, and the pause before the next.
-const ORPHANS_PER_STEP: usize = 1024;
+/// The pause between two steps that remove the subscriptions of closed connections.
 const ORPHAN_PAUSE: Duration = Duration::from_millis(1);
-
-/// The reason for closing a connection that does not respond to pings.
-pub(crate) const STALE: &str = "Stale Connection";
-
-/// The router's statistics since its start.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Counters {
-    /// The clients that are connected now.
-    pub clients: usize,
-    /// All clients that have connected.
-    pub total_clients: u64,
-    /// The messages from clients and routes.
-    pub received: Traffic,
-    /// The messages to clients and routes.
-    pub sent: Traffic,
-    /// The connections that were closed because they held too much memory, or took no output.
-    pub slow_consumers: u64,
-    /// The bytes that count against [`Limits::max_client_memory`] now.
-    pub client_memory: usize,
-    /// The publishes, subscriptions and deliveries of consumers that permissions have denied.
-    pub denials: u64,
-    /// The connections that were closed for their credentials or their TLS handshake.
-    pub failed_logins: u64,
-    /// The routes among the `slow_consumers`.
-    pub slow_routes: u64,
-    /// The clients that were closed because they did not respond to pings.
-    pub stale_clients: u64,
-    /// The routes that were closed for that reason.
-    pub stale_routes: u64,
-    /// The times that a client was paused for a slow subscriber.
-    pub stalls: u64,
-    /// The subscriptions that clients have made.
-    pub total_subscriptions: u64,
-    /// The leaf connections among the `slow_consumers`.
-    pub slow_leaves: u64,
-    /// The leaf connections that were closed because they did not respond to pings.
-    pub stale_leaves: u64,
-}
-
-/// Something that a closed connection has left in the table.
-#[derive(Debug)]
-pub(crate) enum Orphan {
-    Subscription(usize),
-    /// A route's members in this entry.
-    Interest(usize),
-    /// A leaf connection's.
-    LeafInterest(usize),
-}
 
 /// The NATS server of one node. See the [crate's documentation](crate).
 #[derive(Debug)]
 pub struct Router {
-    pub(crate) identity: Identity,
-    pub(crate) limits: Limits,
-    pub(crate) counters: Counters,
-    pub(crate) now: Time,
-    pub(crate) random: Random,
-    pub(crate) table: Table,
-    pub(crate) connections: Slab<Connection>,
-    /// The open route to each other node.
-    pub(crate) routes: SortedMap<String, ConnectionId>,
-    pub(crate) accounts: Accounts,
-    pub(crate) seats: Seats,
-    pub(crate) stamps: Stamps,
-    pub(crate) has_node: bool,
-    pub(crate) is_node_withdrawn: bool,
-    pub(crate) holds: Holds,
-    pub(crate) pulls: Pulls,
-    pub(crate) imports: Imports,
-    pub(crate) replies: Replies,
-    pub(crate) leaves: Leaves,
-    /// The last one that was sent.
-    pub(crate) barrier: Barrier,
-    /// The queue of each account that has JetStream, by its number.
-    pub(crate) node: Vec<NodeQueue>,
-    /// The numbers of those that are not empty.
-    pub(crate) busy_accounts: SortedSet<u32>,
-    pub(crate) policies: Policies,
-    pub(crate) denials: Vec<String>,
-    pub(crate) memory: ClientMemory,
-    pub(crate) intake: Intake,
-    pub(crate) traces: Traces,
-    pub(crate) orphans: Vec<Orphan>,
+    identity: Identity,
+    accounts: Accounts,
+    imports: Imports,
+    policies: Policies,
+    account_limits: AccountLimits,
+    connections: Connections,
+    node: NodeQueues,
+    table: Table,
+    shadows: Shadows,
+    branches: Branches,
+    replies: Replies,
+    holds: Holds,
+    pulls: Pulls,
+    traces: Traces,
+    tickets: Tickets,
+    requests: Requests,
+    events: Events,
+    stamps: Stamps,
+    random: Random,
+    scratch: Scratch,
     /// The time of the next step that removes orphans.
     sweep_at: Time,
-    pub(crate) tickets: Tickets,
-    pub(crate) requests: Requests,
-    pub(crate) events: Events,
-    pub(crate) is_lame_duck: bool,
-    pub(crate) congestion: Congestion,
-    /// The subscriptions that have delivered their last message.
-    pub(crate) spent: Vec<usize>,
-    /// Reused for the entries that match a message.
-    pub(crate) matched: Vec<usize>,
-    /// The closed connections that still have subscriptions.
-    doomed: Vec<ConnectionId>,
-    ready: VecDeque<ConnectionId>,
-    timers: SortedSet<(Time, ConnectionId)>,
-    last_number: u64,
 }
 
 impl Router {
@@ -150,49 +86,86 @@ impl Router {
     /// must be secret if the system account has users, or an account imports a service.
     pub fn new(identity: Identity, limits: Limits, seed: u64) -> Self {
         let mut router = Self {
+            identity,
             accounts: Accounts::new(),
-            seats: Seats::default(),
-            stamps: Stamps::default(),
-            has_node: true,
-            is_node_withdrawn: false,
+            imports: Imports::default(),
+            policies: Policies::default(),
+            account_limits: AccountLimits::default(),
+            connections: Connections::default(),
+            node: NodeQueues::new(),
+            table: Table::default(),
+            shadows: Shadows::default(),
+            branches: Branches::default(),
+            replies: Replies::new(seed),
             holds: Holds::default(),
             pulls: Pulls::default(),
-            imports: Imports::default(),
-            replies: Replies::new(seed),
-            leaves: Leaves::default(),
-            barrier: Barrier(0),
-            node: vec![NodeQueue::default()],
-            busy_accounts: SortedSet::new(),
-            policies: Policies::default(),
-            denials: Vec::new(),
-            memory: ClientMemory::default(),
-            intake: Intake::default(),
             traces: Traces::default(),
-            orphans: Vec::new(),
-            sweep_at: Time::ZERO,
             tickets: Tickets::new(seed),
-            identity,
-            limits,
-            counters: Counters::default(),
-            now: Time::ZERO,
-            random: Random::new(seed),
-            table: Table::default(),
-            connections: Slab::new(),
-            routes: SortedMap::new(),
             requests: Requests::default(),
             events: Events::default(),
-            is_lame_duck: false,
-            congestion: Congestion::default(),
-            spent: Vec::new(),
-            matched: Vec::new(),
-            doomed: Vec::new(),
-            ready: VecDeque::new(),
-            timers: SortedSet::new(),
-            last_number: 0,
+            stamps: Stamps::default(),
+            random: Random::new(seed),
+            scratch: Scratch::default(),
+            sweep_at: Time::ZERO,
         };
-        router.memory.set_budget(&router.limits);
+        router.connections.set_limits(limits);
         router.configure_accounts();
         router
+    }
+
+    #[inline]
+    const fn gate(&self) -> Gate<'_> {
+        let Self { identity, accounts, imports, connections, table, pulls, .. } = self;
+        Gate { identity, accounts, imports, connections, table, pulls }
+    }
+
+    #[inline]
+    const fn subscriptions(&mut self) -> Subscriptions<'_> {
+        let Self {
+            identity,
+            imports,
+            accounts,
+            table,
+            shadows,
+            branches,
+            replies,
+            connections,
+            node,
+            ..
+        } = self;
+        Subscriptions {
+            identity,
+            imports,
+            accounts,
+            table,
+            shadows,
+            branches,
+            replies,
+            connections,
+            node,
+        }
+    }
+
+    #[inline]
+    const fn forwarding(&mut self) -> Forwarding<'_> {
+        Forwarding {
+            identity: &self.identity,
+            imports: &self.imports,
+            accounts: &mut self.accounts,
+            table: &mut self.table,
+            connections: &mut self.connections,
+            node: &mut self.node,
+            holds: &mut self.holds,
+            pulls: &mut self.pulls,
+            traces: &mut self.traces,
+            random: &mut self.random,
+            scratch: &mut self.scratch,
+        }
+    }
+
+    const fn handshake(&mut self) -> Handshake<'_> {
+        let Self { identity, accounts, connections, .. } = self;
+        Handshake { identity, accounts, connections }
     }
 
     /// The server's description.
@@ -202,72 +175,58 @@ impl Router {
 
     /// The limits on clients.
     pub const fn limits(&self) -> &Limits {
-        &self.limits
+        self.connections.limits()
     }
 
     /// The router's statistics.
     pub const fn counters(&self) -> &Counters {
-        &self.counters
+        &self.connections.counters
+    }
+
+    /// The router's side of the server's [ledger](jetwake::ledger): what it holds, and under a budget also what the
+    /// node has reported.
+    pub const fn ledger(&self) -> &Ledger {
+        &self.connections.memory.ledger
     }
 
     /// A connection, until it is removed.
     pub fn connection(&self, id: ConnectionId) -> Option<&Connection> {
-        self.connections.get(id.0)
+        self.connections.get(id)
     }
 
     /// All clients and routes.
     pub fn connections(&self) -> impl Iterator<Item = (ConnectionId, &Connection)> {
-        self.connections.iter().map(|(id, connection)| (ConnectionId(id), connection))
+        self.connections.iter()
+    }
+
+    /// Sets the time for the calls that take none, such as [`remove`](Self::remove).
+    pub fn at(&mut self, now: Time) -> &mut Self {
+        self.connections.set_time(now.max(self.connections.now()));
+        self
     }
 
     /// Returns the next connection that needs the driver: it has output, wants input again, has a
     /// login to check, or is closed.
     pub fn poll(&mut self) -> Option<ConnectionId> {
-        loop {
-            let id = self.ready.pop_front()?;
-            if self.connections.get_mut(id.0).is_some_and(|it| take(&mut it.is_ready)) {
-                return Some(id);
-            }
-        }
+        self.connections.poll()
     }
 
     /// Handles bytes from a connection. Returns whether they made a slow client's output grow. The
     /// driver should then pause this connection briefly, so that the other can catch up.
     pub fn receive(&mut self, now: Time, id: ConnectionId, bytes: &[u8]) -> bool {
-        let Some(connection) = self.connections.get_mut(id.0).filter(|it| it.closed.is_none())
-        else {
-            return false;
-        };
-        (self.now, connection.last_input) = (now, now);
-        self.congestion.pressure =
-            Pressure { client: connection.client().map(|_| id), ..Pressure::default() };
-        let mut input = take(&mut connection.input);
+        let Some(mut input) = self.connections.begin_input(now, id) else { return false };
         if input.is_empty() {
             let used = self.handle_input(id, bytes);
             input.extend_from_slice(&bytes[used..]);
         } else {
             input.extend_from_slice(bytes);
-            if input.len() >= connection.needs {
+            if input.len() >= self.connections[id].needs {
                 // A copy, so that a short remainder does not keep a large allocation.
                 input = input[self.handle_input(id, &input)..].to_vec();
             }
         }
-        let Pressure { client, wait, slow_client } = take(&mut self.congestion.pressure);
-        let wait = wait.filter(|wait| self.is_full(*wait));
-        let connection = &mut self.connections[id.0];
-        // A leaf connection carries the messages of many, which must not all wait for one slow client.
-        let stalls = slow_client && client.is_some() && connection.leaf().is_none();
-        if connection.closed.is_none() {
-            connection.input = input;
-            if let (None, Some(wait)) = (connection.waits_for, wait) {
-                connection.waits_for = Some(wait);
-                self.congestion.stalled.insert((wait, id));
-            }
-            self.intake.review(id, connection, &self.limits);
-            self.charge(id);
-        }
+        let stalls = self.connections.end_input(id, input);
         self.sweep();
-        self.counters.stalls += u64::from(stalls);
         stalls
     }
 
@@ -275,13 +234,13 @@ impl Router {
     fn handle_input(&mut self, id: ConnectionId, input: &[u8]) -> usize {
         let mut used = 0;
         loop {
-            let connection = &mut self.connections[id.0];
+            let connection = &mut self.connections[id];
             connection.needs = 0;
             let parsed = match connection.client() {
                 _ if used == input.len() || connection.closed.is_some() => return used,
                 Some(client) if client.is_waiting() => return used,
                 Some(client) if client.leaf.is_some() => {
-                    leaves::handle_operation(self, id, &input[used..])
+                    self.handle_leaf_operation(id, &input[used..])
                 }
                 Some(_) => self.handle_operation(id, &input[used..]),
                 None => self.handle_frame(id, &input[used..]),
@@ -289,10 +248,10 @@ impl Router {
             match parsed {
                 Ok(Parsed::Complete((), length)) => used += length,
                 Ok(Parsed::Needs(length)) => {
-                    self.connections[id.0].needs = length;
+                    self.connections[id].needs = length;
                     return used;
                 }
-                Err(violation) => self.fail(id, violation),
+                Err(violation) => self.connections.fail(id, violation),
             }
             self.sweep();
         }
@@ -301,34 +260,31 @@ impl Router {
     /// Takes the bytes to write to a connection. They count as pending until
     /// [`written`](Self::written).
     pub fn take_output(&mut self, id: ConnectionId) -> Vec<u8> {
-        self.connections.get_mut(id.0).map(|it| it.output.take_all()).unwrap_or_default()
+        self.connections.get_mut(id).map(|found| found.output.take_all()).unwrap_or_default()
     }
 
     /// Like [`take_output`](Self::take_output), but copies no shared payload, and takes only about
     /// 1 MiB. Call it again once that is written.
     pub fn take_chunks(&mut self, id: ConnectionId) -> VecDeque<Bytes> {
-        self.connections.get_mut(id.0).map(|it| it.output.take_chunks()).unwrap_or_default()
+        self.connections.get_mut(id).map(|found| found.output.take_chunks()).unwrap_or_default()
     }
 
     /// Reports that so many of the taken bytes have been written.
     pub fn written(&mut self, id: ConnectionId, bytes: usize) {
-        let Some(connection) = self.connections.get_mut(id.0) else { return };
-        connection.output.written(&mut self.memory.payloads, bytes);
-        connection.exempt = connection.exempt.min(connection.pending());
-        if let Some(leaf) = connection.leaf_mut() {
-            leaf.written_at = self.now;
+        if self.connections.get(id).is_none() {
+            return;
         }
-        if connection.pending() <= high_mark(connection, &self.limits, &self.memory) / 2 {
-            self.relieve(id);
+        if self.connections.note_written(id, bytes) {
+            self.subscriptions().relieve(id);
         }
-        self.charge(id);
+        self.connections.charge(id);
         self.sweep();
     }
 
     /// Ends a connection without an error message, so that a client's library reconnects.
     pub fn close(&mut self, id: ConnectionId, reason: &'static str) {
-        if self.connections.contains(id.0) {
-            self.doom(id, reason);
+        if self.connections.get(id).is_some() {
+            self.connections.close(id, reason);
             self.sweep();
         }
     }
@@ -336,22 +292,30 @@ impl Router {
     /// Forgets a connection whose socket is closed, and frees its ID.
     pub fn remove(&mut self, id: ConnectionId) -> Option<Connection> {
         self.close(id, "Client Closed");
-        self.connections.try_remove(id.0).inspect(|ended| self.report_end(ended))
+        self.connections.remove(id).inspect(|ended| self.report_end(ended))
+    }
+
+    /// Takes the descriptions of the first few denials since the last call, for a log.
+    /// [`Counters::denials`](crate::Counters::denials) counts all.
+    pub fn take_denials(&mut self) -> Vec<String> {
+        self.connections.log.take_warnings()
+    }
+
+    /// Takes the descriptions of the first few leaf connections that have begun since the last call, for a log.
+    pub fn take_notices(&mut self) -> Vec<String> {
+        self.connections.log.take_notices()
     }
 
     /// The time at which [`expire`](Self::expire) is due.
     pub fn deadline(&self) -> Option<Time> {
-        let sweep = (!self.orphans.is_empty()).then_some(self.sweep_at);
         [
-            self.timers.first().map(|(when, _)| *when),
-            sweep,
+            self.connections.deadline(),
+            (!self.table.orphans.is_empty()).then_some(self.sweep_at),
             self.traces.deadline(),
-            self.intake.deadline(),
             self.holds.deadline(),
-            self.memory.credits.deadline(),
-            self.table.release_at,
-            self.pulls.prune_at,
-            self.replies.sweep_at,
+            self.table.deadline(),
+            self.pulls.deadline(),
+            self.replies.deadline(),
         ]
         .into_iter()
         .flatten()
@@ -361,203 +325,78 @@ impl Router {
     /// Sends pings, closes the connections that have not answered or logged in, and goes on removing the
     /// subscriptions of closed ones.
     pub fn expire(&mut self, now: Time) {
-        self.now = now;
-        self.expire_traces();
-        holds::expire(self);
-        self.memory.credits.expire(now);
-        self.table.expire(now);
+        self.connections.set_time(now);
+        self.connections.expire();
+        while let Some(id) = self.connections.next_due() {
+            if self.connections[id].client().is_some() {
+                self.connections.client_timer(&self.identity, id);
+            } else if self.connections.route_timer(&self.accounts, id) {
+                self.stop_waiting_for(id);
+            }
+        }
+        // A user that has just expired loses its held messages before any hold ends.
+        self.sweep();
+        while let Some(trace) = self.traces.next_overdue(now) {
+            self.publish_trace(trace);
+        }
+        while let Some(messages) = self.holds.end_expired(now) {
+            self.release(messages);
+        }
         self.pulls.expire(now);
-        imports::expire(self);
-        pulls::count(self);
-        self.intake.expire(now, &mut self.connections);
+        self.connections.memory.count_pulls(self.pulls.bytes());
+        self.subscriptions().expire();
         if self.sweep_at <= now {
             self.sweep_at = now + ORPHAN_PAUSE;
-            self.remove_orphans(ORPHANS_PER_STEP);
-        }
-        while let Some(&(_, id)) = self.timers.first().filter(|(when, _)| *when <= now) {
-            self.timers.pop_first();
-            self.connections[id.0].timer = None;
-            match self.connections[id.0].peer {
-                Peer::Client(_) => self.client_timer(id),
-                Peer::Route(_) => self.route_timer(id),
-            }
+            self.subscriptions().remove_orphans(ORPHANS_PER_STEP);
         }
         self.sweep();
     }
 
-    pub(crate) fn add(&mut self, now: Time, peer: Peer) -> ConnectionId {
-        (self.now, self.last_number) = (now, self.last_number + 1);
-        ConnectionId(self.connections.insert(Connection::new(now, self.last_number, peer)))
-    }
-
-    pub(crate) fn set_timer(&mut self, id: ConnectionId, when: Option<Time>) {
-        let connection = &mut self.connections[id.0];
-        let expires = connection.client().and_then(|client| client.user()?.expires);
-        let when = when.into_iter().chain(expires).min().filter(|_| connection.closed.is_none());
-        if let Some(old) = std::mem::replace(&mut connection.timer, when) {
-            self.timers.remove(&(old, id));
+    /// Does what the parts have left for the end of an operation, because it must not happen during a lookup.
+    fn sweep(&mut self) {
+        while let Some(entry) = self.table.to_review.pop() {
+            self.subscriptions().review_congestion(entry);
         }
-        self.timers.extend(when.map(|when| (when, id)));
-    }
-
-    /// Appends to the output of an open connection, and enforces the limits on it.
-    pub(crate) fn write(&mut self, id: ConnectionId, write: impl FnOnce(&mut Vec<u8>)) {
-        let connection = &mut self.connections[id.0];
-        if connection.closed.is_none() {
-            write(connection.output.buffer());
-            self.wrote(id);
+        while let Some(subscription) = self.table.spent.pop() {
+            self.subscriptions().unsubscribe(subscription);
         }
-    }
-
-    pub(crate) fn wrote(&mut self, id: ConnectionId) {
-        let connection = &mut self.connections[id.0];
-        let (pending, is_route) =
-            (connection.pending().saturating_sub(connection.exempt), connection.route().is_some());
-        let limit = if is_route { MAX_ROUTE_PENDING } else { self.limits.max_pending };
-        if pending > limit {
-            self.doom(id, SLOW_CONSUMER);
-            return self.connections[id.0].output = Output::default();
+        while let Some(id) = self.connections.next_closed() {
+            self.forget(id);
         }
-        if !is_route {
-            connection.output.note_end();
-        }
-        connection.is_congested |=
-            connection.pending() >= high_mark(connection, &self.limits, &self.memory);
-        self.congestion.pressure.slow_client |= !is_route
-            && pending > self.memory.publishing_mark(&self.limits, limit / 4 * 3)
-            && !connection.leaf().is_some_and(|leaf| leaf.is_stuck(self.now));
-        self.wake(id);
-        self.charge(id);
-    }
-
-    pub(crate) fn wake(&mut self, id: ConnectionId) {
-        if !std::mem::replace(&mut self.connections[id.0].is_ready, true) {
-            self.ready.push_back(id);
-        }
-    }
-
-    /// Updates a connection's share of the memory, and closes the largest ones while the sum is over
-    /// a limit.
-    pub(crate) fn charge(&mut self, id: ConnectionId) {
-        let connection = &mut self.connections[id.0];
-        // Only a budget limits the routes together.
-        let is_counted = connection.client().is_some() || self.limits.memory_budget.is_some();
-        let Some(charge) = Charge::of(connection).filter(|_| is_counted) else { return };
-        self.counters.client_memory = self.memory.update(&mut connection.charged, charge);
-        self.memory.credits.follow(self.now, id, connection, &self.memory.ledger);
-        while let Some((share, reason)) = self.memory.excess(&self.limits)
-            && let open = self.connections().filter(|(_, held)| held.closed.is_none())
-            && let Some((largest, held)) = open.max_by_key(|(_, held)| share(held))
-            && share(held) > 0
+        self.connections.start_turns();
+        while let memory = &mut self.connections.memory
+            && let Some((space, news)) = memory.rooms.take_news(&memory.ledger)
         {
-            self.doom(largest, reason);
-            let Connection { output, peer, .. } = &mut self.connections[largest.0];
-            if let Peer::Client(_) = peer {
-                output.cut();
-                output.buffer().extend_from_slice(format!("-ERR '{reason}'\r\n").as_bytes());
-            } else {
-                *output = Output::default();
-            }
-        }
-    }
-
-    /// Closes a connection, after an `-ERR` if it is a client's.
-    pub(crate) fn fail(&mut self, id: ConnectionId, violation: &'static str) {
-        if self.connections[id.0].client().is_some() {
-            self.write_error(id, violation);
-        }
-        self.doom(id, violation);
-    }
-
-    pub(crate) fn doom(&mut self, id: ConnectionId, reason: &'static str) {
-        let connection = &mut self.connections[id.0];
-        if connection.closed.is_none() {
-            (connection.closed, connection.input) = (Some(reason), Vec::new());
-            self.intake.review(id, connection, &self.limits);
-            connection.output.release(&mut self.memory.payloads);
-            if let Some(wait) = connection.waits_for {
-                self.congestion.stalled.remove(&(wait, id));
-            }
-            let (is_slow, is_stale) = (reason.starts_with("Slow Consumer"), reason == STALE);
-            self.counters.slow_consumers += u64::from(is_slow);
-            if let Some(client) = connection.client() {
-                self.accounts.usage_mut(client.space).slow_consumers += u64::from(is_slow);
-                let is_leaf = client.leaf.is_some();
-                self.counters.stale_clients += u64::from(is_stale && !is_leaf);
-                self.counters.slow_leaves += u64::from(is_slow && is_leaf);
-                self.counters.stale_leaves += u64::from(is_stale && is_leaf);
-            } else {
-                self.counters.slow_routes += u64::from(is_slow);
-                self.counters.stale_routes += u64::from(is_stale);
-            }
-            self.counters.failed_logins +=
-                u64::from(reason == AUTHORIZATION || reason.starts_with("TLS"));
-            self.counters.client_memory =
-                self.memory.update(&mut connection.charged, Charge::default());
-            self.set_timer(id, None);
-            self.doomed.push(id);
-            self.wake(id);
-        }
-    }
-
-    /// Removes the subscriptions that are spent, or whose connections are closed. Then lets the
-    /// senders of large messages go on, as far as there is room.
-    pub(crate) fn sweep(&mut self) {
-        while let Some(subscription) = self.spent.pop() {
-            self.unsubscribe(subscription);
-        }
-        while let Some(id) = self.doomed.pop() {
-            let before = self.orphans.len();
-            match self.connections[id.0].peer {
-                Peer::Client(_) => self.forget_client(id),
-                Peer::Route(_) => self.forget_route(id),
-            }
-            self.relieve(id);
-            self.remove_orphans(ORPHANS_PER_STEP.min(self.orphans.len() - before));
-        }
-        while let Some(id) = self.intake.start_next(
-            self.now,
-            &mut self.connections,
-            (&self.limits, &self.memory.ledger),
-        ) {
-            self.wake(id);
-        }
-        while let Some((space, news)) = self.memory.rooms.take_news(&self.memory.ledger) {
             match news {
                 News::Full(is_full) => self.broadcast(&Frame::OutputFull(space, is_full)),
-                News::ForNode(event) => self.alert_node(space, event),
+                News::ForNode(event) => self.send_to_node(space, |queue| queue.alert(event)),
             }
         }
-        credits::respond(self);
-        while let Some(event) = self.memory.take_news() {
-            tell_node(self, event);
+        while let Some(ask) = self.connections.next_credit() {
+            self.grant_credit(ask);
+        }
+        while let Some((space, route)) = self.connections.next_overflow() {
+            self.send_to_node(space, |queue| _ = queue.held_by.insert(route));
+        }
+        while let Some(event) = self.connections.memory.take_news() {
+            self.node.tell(event);
         }
     }
 
-    pub(crate) fn remove_orphans(&mut self, most: usize) {
-        // The client whose input is being handled has not caused these events.
-        let pressure = take(&mut self.congestion.pressure);
-        for _ in 0..most {
-            match self.orphans.pop() {
-                Some(Orphan::Subscription(id)) => self.unsubscribe(id),
-                Some(Orphan::Interest(id)) => {
-                    self.change_entry(id, |entry| entry.remove_route(ConnectionId::GONE));
-                }
-                Some(Orphan::LeafInterest(id)) => leaves::remove_orphan(self, id),
-                None => {
-                    self.orphans.shrink_to(ORPHANS_PER_STEP);
-                    break;
-                }
-            }
+    /// Removes what a closed connection has in the parts. Of many subscriptions, it removes only the first ones.
+    fn forget(&mut self, id: ConnectionId) {
+        let orphans = self.subscriptions().disown(id);
+        if self.connections[id].client().is_some() {
+            self.forget_client(id);
+        } else {
+            self.forget_route(id);
         }
-        self.congestion.pressure = pressure;
+        let mut subscriptions = self.subscriptions();
+        subscriptions.relieve(id);
+        subscriptions.remove_orphans(orphans.min(ORPHANS_PER_STEP));
     }
-}
 
-/// The unwritten bytes from which a connection is congested.
-fn high_mark(connection: &Connection, limits: &Limits, memory: &ClientMemory) -> usize {
-    match connection.route() {
-        Some(_) => memory.queue_mark(Part::Routes, HIGH_MARK),
-        None => memory.delivery_mark(limits, CLIENT_MARK.min(limits.max_pending / 2)),
+    fn broadcast(&mut self, frame: &Frame<'_>) {
+        self.connections.broadcast(&self.accounts, frame);
     }
 }

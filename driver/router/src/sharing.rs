@@ -206,11 +206,13 @@ pub(crate) struct Grant {
     pub(crate) response_threshold: Duration,
 }
 
-/// The checked imports and mappings of all accounts, which a driver [applies](Self::apply) to its router.
+/// The checked imports and mappings of all accounts, which a driver [gives](crate::Router::set_sharing) to its router.
 #[derive(Clone, Debug, Default)]
 pub struct Sharing {
     pub(crate) grants: Vec<Arc<Grant>>,
     pub(crate) mappings: Vec<(String, Arc<Mappings>)>,
+    /// The accounts that have a callout.
+    pub(crate) callouts: Vec<String>,
     pub(crate) system_account: String,
 }
 
@@ -261,6 +263,9 @@ impl Sharing {
                         fail("imports", position, why);
                     }
                 }
+            }
+            if subjects.has_callout {
+                this.callouts.push(name.clone());
             }
             if !subjects.mappings.is_empty() {
                 match Mappings::new(&subjects.mappings) {

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use jetwake::sorted::SortedMap;
+use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::{FilterTree, Time};
 use slab::Slab;
 
 use crate::ConnectionId;
 use crate::accounts::Space;
-use crate::congestion::Strain;
-use crate::imports::Links;
+use crate::envelope::RoutingSubject;
 use crate::leaves::{Interest, Side};
+use crate::subjects::GATEWAY;
 
 /// The subscribers that one node has for a subject and queue group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,6 +38,35 @@ impl Key {
         let (subject, queue) = (Bytes::copy_from_slice(subject), Bytes::copy_from_slice(queue));
         Self { space, subject, queue }
     }
+}
+
+/// The congestion of an entry's subscribers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Strain {
+    /// Whether the local clients are all congested, and those of the whole cluster.
+    pub(crate) here: bool,
+    pub(crate) everywhere: bool,
+    /// Whether deliveries would go to an overfull route.
+    pub(crate) blocked: bool,
+}
+
+/// The receivers that an entry has in other accounts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Links {
+    /// The number of importers' entries whose shadow it is.
+    pub(crate) shadows: u32,
+    /// Whether this server takes the [responses](crate::replies) to its subject.
+    pub(crate) takes_replies: bool,
+}
+
+/// Something that a closed connection has left in the table.
+#[derive(Debug)]
+pub(crate) enum Orphan {
+    Subscription(usize),
+    /// A route's members in this entry.
+    Interest(usize),
+    /// A leaf connection's.
+    LeafInterest(usize),
 }
 
 /// All subscribers of one key.
@@ -121,10 +150,6 @@ impl Subscription {
     pub(crate) const fn is_spent(&self) -> bool {
         self.max > 0 && self.delivered >= self.max
     }
-
-    pub(crate) fn is_open_at(&self, id: ConnectionId) -> bool {
-        self.connection == id && !self.is_spent()
-    }
 }
 
 /// The entries of one filter. Most filters have no queue group, and then allocate nothing.
@@ -138,13 +163,20 @@ struct Queues {
 pub(crate) struct Table {
     pub(crate) entries: Slab<Entry>,
     pub(crate) subscriptions: Slab<Subscription>,
+    /// The subscriptions that have delivered their last message.
+    pub(crate) spent: Vec<usize>,
+    pub(crate) orphans: Vec<Orphan>,
+    /// The entries that the node or the routes know as congested.
+    pub(crate) congested: SortedSet<usize>,
+    /// The entries whose congestion a message may have changed.
+    pub(crate) to_review: Vec<usize>,
     /// The filters of each space. The value of a filter indexes `queues`.
     filters: SortedMap<Space, FilterTree<usize>>,
     queues: Slab<Queues>,
     /// The memory of the filters and the keys.
     heap: u64,
     /// The time at which the slabs give memory back.
-    pub(crate) release_at: Option<Time>,
+    release_at: Option<Time>,
 }
 
 /// What an entry, and a subscription, have on the heap beside their texts.
@@ -183,6 +215,10 @@ impl Table {
         {
             self.release_at.get_or_insert(now + RELEASE_DELAY);
         }
+    }
+
+    pub(crate) const fn deadline(&self) -> Option<Time> {
+        self.release_at
     }
 
     pub(crate) fn expire(&mut self, now: Time) {
@@ -238,23 +274,51 @@ impl Table {
         }
     }
 
-    /// Whether the JetStream of any node subscribes to a subject.
-    pub(crate) fn reaches_node(&self, space: Space, subject: &[u8]) -> bool {
+    /// The entries that match a subject, ordered by queue group.
+    pub(crate) fn matches(&self, space: Space, subject: RoutingSubject<'_>) -> Vec<usize> {
         let mut found = Vec::new();
         self.matching(space, subject, &mut found);
-        let mut entries = found.iter().map(|id| &self.entries[*id]);
-        entries.any(|it| it.node || it.routes.iter().any(|(_, members)| members.node))
+        found
+    }
+
+    /// Whether an entry that matches a subject has a property.
+    pub(crate) fn any(
+        &self,
+        space: Space,
+        subject: RoutingSubject<'_>,
+        holds: impl Fn(&Entry) -> bool,
+    ) -> bool {
+        self.matches(space, subject).into_iter().any(|id| holds(&self.entries[id]))
+    }
+
+    /// Whether the JetStream of any node subscribes to a subject.
+    pub(crate) fn reaches_node(&self, space: Space, subject: RoutingSubject<'_>) -> bool {
+        self.any(space, subject, |entry| {
+            entry.node || entry.routes.iter().any(|(_, members)| members.node)
+        })
+    }
+
+    /// Whether a server with gateways takes a subject that has their prefix.
+    pub(crate) fn reaches_gateway(&self, space: Space, subject: RoutingSubject<'_>) -> bool {
+        self.any(space, subject, |entry| {
+            entry.key.subject.starts_with(GATEWAY) && !entry.leaves.is_empty()
+        })
     }
 
     /// Replaces `found` with the entries that match a subject, ordered by queue group.
-    pub(crate) fn matching(&self, space: Space, subject: &[u8], found: &mut Vec<usize>) {
+    pub(crate) fn matching(
+        &self,
+        space: Space,
+        subject: RoutingSubject<'_>,
+        found: &mut Vec<usize>,
+    ) {
         found.clear();
         let visit = &mut |queues: &usize| {
             let Queues { plain, groups } = &self.queues[*queues];
             found.extend(plain.iter().chain(groups.values()));
         };
         if let Some(filters) = self.filters.get(&space) {
-            filters.matching(subject, visit);
+            filters.matching(&subject, visit);
         }
         found.sort_by_key(|id| &self.entries[*id].key.queue);
     }

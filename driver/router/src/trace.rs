@@ -9,18 +9,16 @@ use std::time::Duration;
 use jetwake::Time;
 use jetwake::sorted::SortedMap;
 use jetwake::stream::header_field;
-use jetwake::subject::is_valid_publish;
+use jetwake::subject::{TICKET, is_valid_publish};
 use jetwake::wire::GoTime;
 use serde_json::{Value, json};
 
-use crate::accounts::Space;
-use crate::connection::{Connection, ConnectionId};
-use crate::forward::Origin;
-use crate::frame::{Audience, Routed};
-use crate::imports;
+use crate::accounts::{Accounts, Space};
+use crate::connection::Connection;
+use crate::envelope::{Envelope, RoutingSubject};
 use crate::protocol::{Message, with_field};
 use crate::table::Key;
-use crate::{NATS_VERSION, Router};
+use crate::{Identity, NATS_VERSION};
 
 const DESTINATION: &str = "Nats-Trace-Dest";
 const DISABLED: &[u8] = b"trace disabled";
@@ -48,6 +46,18 @@ impl<'a> TraceOptions<'a> {
             ["1", "true", "on"].iter().any(|it| only.eq_ignore_ascii_case(it.as_bytes()));
         Some(Self { destination, is_dry_run })
     }
+}
+
+/// A header with another destination for its trace, or with none.
+pub(crate) fn redirected(header: &[u8], destination: Option<&[u8]>) -> Vec<u8> {
+    with_field(header, DESTINATION, destination.unwrap_or(DISABLED))
+}
+
+/// The event of a trace, for its destination in an account.
+pub(crate) struct TraceEvent {
+    pub(crate) space: Space,
+    pub(crate) destination: Vec<u8>,
+    pub(crate) payload: String,
 }
 
 /// The way of one message through this server.
@@ -123,11 +133,33 @@ impl Trace {
         self.events.push(event);
     }
 
-    /// Returns the header with which JetStream reports to `ticket`.
-    pub(crate) fn add_node(&mut self, routed: &Routed<'_>, ticket: Vec<u8>) -> Vec<u8> {
-        (self.ticket, self.stored_in) = (ticket, routed.space);
-        let header = with_field(routed.message.header, DESTINATION, &self.ticket);
-        if self.is_dry_run { with_field(&header, ONLY, b"true") } else { header }
+    /// Notes a step into an account through a stream import, or through a service's subject `from`.
+    pub(crate) fn add_crossing(
+        &mut self,
+        account: &str,
+        from: Option<RoutingSubject<'_>>,
+        to: RoutingSubject<'_>,
+    ) {
+        if self.events.len() <= MAX_SUBSCRIBERS {
+            self.events.push(json!({
+                "type": if from.is_some() { "si" } else { "se" }, "ts": GoTime::from_time(self.began),
+                "acc": account, "from": text(from.map_or(b"", |from| from.0)), "to": text(&to),
+            }));
+        }
+    }
+
+    pub(crate) fn into_event(self, own: &Identity, now: Time) -> TraceEvent {
+        let Self { space, destination, request, mut events, hops, .. } = self;
+        for fields in events.iter_mut().filter_map(Value::as_object_mut) {
+            fields.retain(|_, value| *value != "");
+        }
+        let server = json!({
+            "name": own.name, "host": own.host, "id": own.id, "cluster": own.cluster, "domain": own.domain,
+            "ver": NATS_VERSION, "jetstream": own.jetstream, "time": GoTime::from_time(now),
+        });
+        let payload =
+            json!({ "server": server, "request": request, "hops": hops, "events": events });
+        TraceEvent { space, destination, payload: payload.to_string() }
     }
 }
 
@@ -135,10 +167,13 @@ impl Trace {
 pub(crate) struct Traces {
     /// The trace of the message that is being forwarded.
     pub(crate) current: Option<Box<Trace>>,
+    /// Those that wait for JetStream's report.
     waiting: VecDeque<Trace>,
+    tickets: u32,
 }
 
 impl Traces {
+    #[inline]
     pub(crate) fn is_dry_run(&self) -> bool {
         self.current.as_ref().is_some_and(|trace| trace.is_dry_run)
     }
@@ -146,143 +181,79 @@ impl Traces {
     pub(crate) fn deadline(&self) -> Option<Time> {
         self.waiting.front().map(|trace| trace.began + MAX_WAIT)
     }
-}
 
-/// A message's step from one account into another, where it has the subject `to`.
-#[derive(Clone, Copy)]
-pub(crate) enum Crossing<'a> {
-    Stream { from: Space, into: Space, to: &'a [u8] },
-    Service { from: Space, into: Space, subject: &'a [u8], to: &'a [u8] },
-}
-
-/// Has `forward` pass a message on in another account, and returns whether it has a receiver. Its trace
-/// follows only if that account allows it, and reports to the account that it came from.
-#[inline]
-pub(crate) fn across(
-    router: &mut Router,
-    crossing: Crossing<'_>,
-    is_allowed: bool,
-    message: Message<'_>,
-    forward: impl FnOnce(&mut Router, Message<'_>) -> bool,
-) -> bool {
-    let Some(options) = TraceOptions::of(message.header) else { return forward(router, message) };
-    let (Crossing::Stream { from, into, to } | Crossing::Service { from, into, to, .. }) = crossing;
-    if let Some(trace) =
-        router.traces.current.as_mut().filter(|it| it.events.len() <= MAX_SUBSCRIBERS)
-    {
-        let (kind, subject) = match crossing {
-            Crossing::Stream { .. } => ("se", String::new()),
-            Crossing::Service { subject, .. } => ("si", text(subject)),
-        };
-        let (time, account) = (GoTime::from_time(trace.began), router.accounts.public_name(into));
-        trace.events.push(
-            json!({ "type": kind, "ts": time, "acc": account, "from": subject, "to": text(to) }),
-        );
-    }
-    if is_allowed
-        && router.traces.current.is_some()
-        && let Some(reply) = imports::reply_for_traces(router, options.destination, from, into)
-    {
-        let header = &with_field(message.header, DESTINATION, &reply);
-        return forward(router, Message { header, ..message });
-    }
-    if options.is_dry_run {
-        return true;
-    }
-    let (header, trace) =
-        (&with_field(message.header, DESTINATION, DISABLED), router.traces.current.take());
-    let is_received = forward(router, Message { header, ..message });
-    router.traces.current = trace;
-    is_received
-}
-
-impl Router {
     /// Starts to trace a message whose publisher may use its destination. `hop` is empty on its server.
-    pub(crate) fn begin_trace(
+    pub(crate) fn begin(
         &mut self,
-        from: ConnectionId,
-        space: Space,
-        message: &Message<'_>,
+        now: Time,
+        accounts: &Accounts,
+        from: &Connection,
+        message: &Envelope<'_>,
         hop: &[u8],
     ) {
-        let options = TraceOptions::of(message.header)
-            .filter(|options| is_valid_publish(options.destination));
+        let options = TraceOptions::of(message.header);
+        let options = options.filter(|options| is_valid_publish(options.destination));
         let Some(TraceOptions { destination, is_dry_run }) = options else { return };
-        let (lines, hop, mut header) =
-            (text(message.header), text(hop), SortedMap::<_, Vec<_>>::new());
+        let lines = text(message.header);
+        let hop = text(hop);
+        let mut header = SortedMap::<_, Vec<_>>::new();
         for (name, value) in lines.lines().skip(1).filter_map(|line| line.split_once(':')) {
             header.entry(name).or_default().push(value.trim());
         }
         header.extend((!hop.is_empty()).then(|| ("Nats-Trace-Hop", vec![&*hop])));
-        let mut ingress = event("in", self.now, &self.connections[from.0]);
-        (ingress["acc"], ingress["subj"]) =
-            (self.accounts.name(space).into(), text(message.subject).into());
-        self.traces.current = Some(Box::new(Trace {
-            space,
+        let mut ingress = event("in", now, from);
+        ingress["acc"] = accounts.name(message.space).into();
+        ingress["subj"] = text(message.shown.text()).into();
+        self.current = Some(Box::new(Trace {
+            space: message.space,
             destination: destination.into(),
             is_dry_run,
-            began: self.now,
+            began: now,
             request: json!({ "header": header, "msgsize": message.size() }),
             events: vec![ingress],
             hop: hop.clone(),
             hops: 0,
             ticket: Vec::new(),
-            stored_in: space,
+            stored_in: message.space,
         }));
     }
 
-    pub(crate) fn end_trace(&mut self) {
-        match self.traces.current.take() {
-            Some(trace) if trace.ticket.is_empty() => self.publish_trace(*trace),
-            Some(trace) => {
-                self.traces.waiting.push_back(*trace);
-                self.expire_traces();
-            }
-            None => {}
-        }
+    /// If the current message is traced, returns the header with which the local JetStream reports on it.
+    pub(crate) fn header_for_node(&mut self, message: &Envelope<'_>) -> Option<Vec<u8>> {
+        let trace = self.current.as_mut()?;
+        self.tickets = self.tickets.wrapping_add(1);
+        // It is as long as `trace disabled`, which replaces it in the stored message. So a stream's size limit
+        // applies to what it stores.
+        trace.ticket = [TICKET, format!("{:08x}", self.tickets).as_bytes()].concat();
+        trace.stored_in = message.space;
+        let header = redirected(message.header, Some(&trace.ticket));
+        Some(if trace.is_dry_run { with_field(&header, ONLY, b"true") } else { header })
     }
 
-    pub(crate) fn expire_traces(&mut self) {
-        while (self.traces.waiting.len() > MAX_WAITING
-            || self.traces.deadline().is_some_and(|due| due <= self.now))
-            && let Some(trace) = self.traces.waiting.pop_front()
-        {
-            self.publish_trace(trace);
+    /// Ends the current trace. Returns it for publication, unless it waits for JetStream's report. Then the oldest
+    /// may have to make room.
+    pub(crate) fn end(&mut self, now: Time) -> Option<Trace> {
+        let trace = *self.current.take()?;
+        if trace.ticket.is_empty() {
+            return Some(trace);
         }
+        self.waiting.push_back(trace);
+        self.next_overdue(now)
     }
 
-    /// Takes JetStream's report. Returns whether a trace has waited for it.
-    pub(crate) fn complete_trace(&mut self, space: Space, report: &Message<'_>) -> bool {
-        let waiting = &mut self.traces.waiting;
-        let position =
-            waiting.iter().position(|it| it.stored_in == space && it.ticket == report.subject);
-        let Some(mut trace) = position.and_then(|at| waiting.remove(at)) else { return false };
+    /// The next trace that waits no longer for JetStream.
+    pub(crate) fn next_overdue(&mut self, now: Time) -> Option<Trace> {
+        let is_full = self.waiting.len() > MAX_WAITING;
+        self.waiting.pop_front_if(|trace| is_full || trace.began + MAX_WAIT <= now)
+    }
+
+    /// Takes JetStream's report. Returns the trace that has waited for it.
+    pub(crate) fn complete(&mut self, space: Space, report: &Message<'_>) -> Option<Trace> {
+        let is_meant = |trace: &Trace| trace.stored_in == space && trace.ticket == report.subject;
+        let mut trace = self.waiting.remove(self.waiting.iter().position(is_meant)?)?;
         let report: Value = serde_json::from_slice(report.payload).unwrap_or_default();
         let events = report["events"].as_array().into_iter().flatten();
         trace.events.extend(events.filter(|event| event["type"] == "js").cloned());
-        self.publish_trace(trace);
-        true
-    }
-
-    fn publish_trace(
-        &mut self,
-        Trace { space, destination, request, mut events, hops, .. }: Trace,
-    ) {
-        for fields in events.iter_mut().filter_map(Value::as_object_mut) {
-            fields.retain(|_, value| *value != "");
-        }
-        let own = &self.identity;
-        let server = json!({
-            "name": own.name, "host": own.host, "id": own.id, "cluster": own.cluster, "domain": own.domain,
-            "ver": NATS_VERSION, "jetstream": own.jetstream, "time": GoTime::from_time(self.now),
-        });
-        let payload =
-            json!({ "server": server, "request": request, "hops": hops, "events": events });
-        let (to, payload) = (&destination[..], payload.to_string());
-        // A stream may capture the event, but it must not become a request.
-        let is_storable = !to.starts_with(b"$") && self.accounts.has_jetstream(space);
-        let audience = if is_storable { Audience::All } else { Audience::Clients };
-        let message = Message { subject: to, payload: payload.as_bytes(), ..Message::default() };
-        self.forward(Origin::Node(None), &Routed { space, to, audience, message });
+        Some(trace)
     }
 }

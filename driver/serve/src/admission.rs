@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use jetwake_auth::{Applicant, ConnectOptions, Grant, Pass, Refusal};
-use jetwake_router::{Connect, Tenancy, User};
+use jetwake_router::{Connect, User};
 use tokio::task::JoinError;
 
 use crate::callout::Answer;
@@ -84,13 +84,13 @@ impl Admission {
             }
             Err(Failure::Refused(cause)) => {
                 connection.note_cause(&cause);
-                shared.route(|router| Tenancy(router).expel(connection.id, REFUSED));
+                shared.route(|router| router.expel(connection.id, REFUSED));
             }
             Err(Failure::RefusedByCallout { account, cause }) => {
                 connection.note_cause(&format!("auth callout: {cause}"));
                 shared.route(|router| {
-                    Tenancy(router).report_refusal(connection.id, &account, &cause);
-                    Tenancy(router).expel(connection.id, REFUSED);
+                    router.report_refusal(connection.id, &account, &cause);
+                    router.expel(connection.id, REFUSED);
                 });
             }
             Err(Failure::Unavailable) => connection.close(UNAVAILABLE),
@@ -136,7 +136,7 @@ impl Admission {
         // Under the router's lock, so that no change can come between the check and its result.
         shared.route(|router| match self.user(connection) {
             Ok(user) => router.admit(shared.now(), *id, Some(user)),
-            Err(Some(error)) => Tenancy(router).expel(*id, error),
+            Err(Some(error)) => router.expel(*id, error),
             Err(None) => router.close(*id, OUTDATED),
         });
     }

@@ -9,7 +9,6 @@ use std::time::Duration;
 use jetwake::event::ClientEvent;
 use jetwake_net::transport::Transport;
 use jetwake_net::transport::routes::{Handover, Routes};
-use jetwake_router::{Arrival, Departure};
 use jetwake_tokio::monitor::{Inspector, Monitor};
 use jetwake_tokio::server::{Extension, Reloader};
 use jetwake_tokio::settings::ServerConfig;
@@ -154,7 +153,7 @@ impl Backend {
                 ..0,
                 first.into_iter().chain(is_standalone.then_some(ClientEvent::Standalone)),
             );
-            Arrival(&mut state.router).admit_node();
+            state.router.admit_node();
         });
         let (inspector, shared, own) =
             (parts.monitor.inspector(), Arc::clone(shared), reports.clone());
@@ -199,7 +198,7 @@ impl Backend {
         }
         shared.with(|state| {
             (state.node, state.settings) = (None, Vec::new());
-            Departure(&mut state.router).forget_node();
+            state.router.forget_node();
         });
     }
 }

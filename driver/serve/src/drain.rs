@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jetwake_router::{Barrier, Connection, ConnectionId, Departure, Router};
+use jetwake_router::{Connection, ConnectionId, Router};
 use tokio::time::{Instant, sleep};
 
 use crate::LOG;
@@ -28,8 +28,8 @@ async fn wait(shared: &Shared, deadline: Instant, holds: impl Fn(&mut Router) ->
 }
 
 async fn pass_barrier(shared: &Shared, deadline: Instant) -> bool {
-    let barrier = shared.route(Barrier::send);
-    wait(shared, deadline, |router| barrier.is_passed(router)).await
+    let barrier = shared.route(Router::send_barrier);
+    wait(shared, deadline, |router| router.has_passed(barrier)).await
 }
 
 pub(crate) fn close_all(shared: &Shared, is_selected: fn(&Connection) -> bool) {
@@ -45,7 +45,7 @@ pub(crate) async fn drain(shared: &Shared) {
     let (start, deadline) = (Instant::now(), Instant::now() + MAX_DRAIN);
     pass_barrier(shared, start + MAX_ARRIVAL).await;
     close_all(shared, |it| it.client().is_some());
-    let is_delivered = wait(shared, deadline, |it| !Departure(it).has_held_messages()).await
+    let is_delivered = wait(shared, deadline, |router| !router.has_held_messages()).await
         && pass_barrier(shared, deadline).await
         && pass_barrier(shared, deadline).await;
     close_all(shared, |_| true);

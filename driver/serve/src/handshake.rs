@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use jetwake_router::Leafnodes;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -37,7 +36,7 @@ pub(crate) async fn serve_client(shared: Arc<Shared>, stream: TcpStream, address
 pub(crate) async fn serve_leaf(shared: Arc<Shared>, stream: TcpStream, address: SocketAddr) {
     let (id, tls) = shared.with(|state| {
         let tls = shared.gate().leaves.standard.as_ref().and_then(|gate| gate.tls.clone());
-        (Leafnodes(&mut state.router).accept(shared.now(), Some(address), nonce(), false), tls)
+        (state.router.accept_leaf(shared.now(), Some(address), nonce(), false), tls)
     });
     let (connection, evidence) =
         (Registered::new(shared, id), Evidence { party: Party::Leaf, ..Evidence::default() });
@@ -119,7 +118,7 @@ impl Upgrading {
         let (address, nonce) =
             (Some(address), if is_leaf { nonce() } else { listener.gate.nonce() });
         let id = shared.route(|router| match is_leaf {
-            true => Leafnodes(router).accept(shared.now(), address, nonce, true),
+            true => router.accept_leaf(shared.now(), address, nonce, true),
             false => router.accept_websocket(shared.now(), address, nonce),
         });
         Registered::new(shared, id)

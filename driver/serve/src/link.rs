@@ -11,7 +11,7 @@ use jetwake::event::ClientEvent;
 use jetwake::options::ClientOptions;
 use jetwake::sorted::SortedMap;
 use jetwake_net::transport::LocalClients;
-use jetwake_router::{Accounting, Departure, Router};
+use jetwake_router::Router;
 use jetwake_tokio::memory_budget::MemoryBudget;
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -140,7 +140,7 @@ impl LocalClients for Link {
         });
         let waiting = Waiting { paused: paused.collect(), waker: context.waker().clone() };
         self.shared.with(|state| {
-            Accounting(&mut state.router).note_backlog(backlogs.iter().sum());
+            state.router.note_backlog(backlogs.iter().sum());
             if waiting.is_over(&state.router) || !state.settings.is_empty() {
                 return Poll::Ready(());
             }
@@ -199,7 +199,7 @@ impl LocalClients for Link {
     }
 
     fn withdraw(&mut self) {
-        self.shared.route(|router| Departure(router).withdraw_node());
+        self.shared.route(Router::withdraw_node);
     }
 
     fn has_events(&self) -> bool {

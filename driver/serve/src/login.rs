@@ -200,7 +200,7 @@ impl Gate {
             (user.account, user.permissions) = (login.account.clone(), login.permissions.clone());
             if let Some(callout) = &config.auth_callout {
                 let account = account_of(&user).to_owned();
-                callout.confine(Some(&user.name), &account, &mut user.permissions);
+                callout.deny_requests(&account, &mut user.permissions);
                 user.is_auth_user = callout.is_served_by(&user.name, &account);
             }
             if let Some(limits) = config.client_limits.get(account_of(&user)) {

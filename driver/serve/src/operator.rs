@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use jetwake::Time;
 use jetwake_auth::Registry;
-use jetwake_router::Tenancy;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -38,8 +37,7 @@ const STORE_AGAIN: Duration = Duration::from_secs(1);
 
 /// Waits until the node has taken the published accounts, so that their JetStream responds.
 async fn await_node(shared: &Shared) {
-    let is_behind =
-        |state: &mut State| !state.settings.is_empty() || Tenancy(&mut state.router).awaits_node();
+    let is_behind = |state: &mut State| !state.settings.is_empty() || state.router.awaits_node();
     let deadline = Instant::now() + MAX_NODE_DELAY;
     while shared.with(is_behind) && Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -49,7 +47,7 @@ async fn await_node(shared: &Shared) {
 /// Keeps the router's stamps near the wall time.
 async fn tell_time(shared: &Shared) {
     loop {
-        shared.route(|router| Tenancy(router).set_wall_time(shared.now(), wall_clock()));
+        shared.route(|router| router.set_wall_time(shared.now(), wall_clock()));
         tokio::time::sleep(MAX_SLEEP).await;
     }
 }

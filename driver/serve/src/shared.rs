@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use jetwake::Time;
 use jetwake::event::ClientEvent;
-use jetwake_router::{ConnectionId, Leafnodes, Router};
+use jetwake_router::{ConnectionId, Router};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
@@ -158,7 +158,7 @@ impl Shared {
             woken.extend(tasks.get(id).cloned().flatten());
         }
         let node = node.take_if(|waiting| waiting.is_over(router) || !settings.is_empty());
-        let (denials, notices) = (router.take_denials(), Leafnodes(router).take_notices());
+        let (denials, notices) = (router.take_denials(), router.take_notices());
         if let Some(due) = router.deadline().filter(|due| armed.is_none_or(|armed| *due < armed)) {
             *armed = Some(due);
             self.rearm.notify_one();

@@ -6,6 +6,7 @@ mod settings;
 use std::io::{BufRead, BufReader, Write};
 use std::time::{Duration, UNIX_EPOCH};
 
+use async_nats::jetstream::{self, stream};
 use serde_json::json;
 use tokio::time::Instant;
 use tungstenite::Message;
@@ -161,6 +162,28 @@ async fn other_users_of_the_services_account_see_no_request() {
         assert_eq!(other.line().await, "PONG");
         assert_eq!(ask(&mut client, "PING|").await, "PONG");
     }
+}
+
+#[tokio::test]
+async fn no_stream_stores_a_request_or_its_response() {
+    let mut servers = Servers::new();
+    let accounts = ACCOUNTS.replace("AUTH {", "AUTH { jetstream: on,");
+    servers.start(0, &format!("{accounts}{}", authorization("allowed_accounts: [APP]")), &[]).await;
+    let mut service = Service::connect(&servers.address(0)).await;
+    let options =
+        async_nats::ConnectOptions::with_user_and_password("neighbour".into(), "p".into());
+    let neighbour = jetstream::new(options.connect(servers.address(0)).await.unwrap());
+    let subjects = ["$SYS.REQ.USER.AUTH", "$SYS._INBOX.>", "last"].map(String::from).into();
+    let config =
+        stream::Config { name: "LOGINS".into(), subjects, no_ack: true, ..Default::default() };
+    let logins = neighbour.create_stream(config).await.unwrap();
+
+    let mut alice = apply(&servers, ALICE).await;
+    service.admit(json!({})).await;
+    assert_eq!(alice.line().await, "PONG");
+    neighbour.publish("last", "".into()).await.unwrap();
+    let first = eventually("a message", async || logins.get_raw_message(1).await).await;
+    assert_eq!(first.subject.as_str(), "last");
 }
 
 #[tokio::test]

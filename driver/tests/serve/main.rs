@@ -11,6 +11,7 @@ mod guests;
 mod leaf_callouts;
 mod operator_mode;
 mod operators;
+mod pulls;
 mod sharing;
 mod single;
 #[path = "../support/mod.rs"]

@@ -77,16 +77,22 @@ fn allowed_accounts_exempt_only_the_users_of_other_named_accounts() {
 }
 
 #[test]
-fn only_the_service_may_use_the_subjects_of_the_callout() {
-    let denials = |login, account| {
-        let mut permissions = Permissions::default();
-        settings().confine(login, account, &mut permissions);
-        [permissions.publish.deny.join(" "), permissions.subscribe.deny.join(" ")]
-    };
-    assert_eq!(denials(Some("service"), "AUTH"), ["$SYS.REQ.USER.AUTH", ""]);
-    assert_eq!(denials(Some("alice"), "AUTH"), ["$SYS.REQ.USER.AUTH $SYS._INBOX.>"; 2]);
-    assert_eq!(denials(Some("alice"), "APP"), [""; 2]);
+fn only_a_configured_auth_user_of_the_services_account_serves_the_callout() {
+    let serves = |(user, account)| settings().is_served_by(user, account);
+    assert_eq!(
+        [("service", "AUTH"), ("alice", "AUTH"), ("service", "APP")].map(serves),
+        [true, false, false]
+    );
     let named_like_the_service = json!({ "name": "service", "aud": "AUTH" });
-    let permissions = Login::new().judge_user(&named_like_the_service).unwrap().permissions;
-    assert_eq!(permissions.subscribe.deny, ["$SYS.REQ.USER.AUTH", "$SYS._INBOX.>"]);
+    assert!(!Login::new().judge_user(&named_like_the_service).unwrap().is_auth_user);
+}
+
+#[test]
+fn no_user_of_the_services_account_may_publish_a_request() {
+    let denials = |account| {
+        let mut permissions = Permissions::default();
+        settings().deny_requests(account, &mut permissions);
+        permissions.publish.deny.join(" ")
+    };
+    assert_eq!(["AUTH", "APP"].map(denials), ["$SYS.REQ.USER.AUTH", ""]);
 }

@@ -8,26 +8,14 @@ use std::sync::Arc;
 use jetwake::subject::{collide, is_subset};
 
 use crate::policy::Policy;
-use crate::publish::API;
+use crate::subjects::{API, is_of_bucket};
 use crate::{Permissions, Rules, User};
 
 /// The prefixes that stay on their side in the system account.
 const OF_META_GROUP: [&[u8]; 2] = [b"$JSC.", b"$NRG."];
-/// The prefix that a nats-server with gateways gives to reply subjects, and its length with two hashes.
-pub(super) const GATEWAY: &[u8] = b"_GR_.";
-const GATEWAY_LENGTH: usize = 19;
-
-pub(super) fn is_of_bucket(subject: &[u8]) -> bool {
-    subject.starts_with(b"$KV.") || subject.starts_with(b"$OBJ.")
-}
-
-/// A subject without the prefix of a gateway.
-pub(super) fn without_gateway(subject: &[u8]) -> &[u8] {
-    subject.get(GATEWAY_LENGTH..).filter(|_| subject.starts_with(GATEWAY)).unwrap_or(subject)
-}
 
 /// Whether rules may allow some subject of a filter. It ignores the queue groups that allow.
-pub(super) fn allow_any_of(Rules { allow, deny }: &Rules, filter: &[u8]) -> bool {
+pub(crate) fn allow_any_of(Rules { allow, deny }: &Rules, filter: &[u8]) -> bool {
     let overlaps = |rule: &String| {
         rule.split_ascii_whitespace().next().is_some_and(|own| collide(filter, own.as_bytes()))
     };
@@ -36,7 +24,7 @@ pub(super) fn allow_any_of(Rules { allow, deny }: &Rules, filter: &[u8]) -> bool
 }
 
 #[derive(Debug)]
-pub(super) struct Border {
+pub(crate) struct Border {
     /// The other side as a user: it publishes what comes in, and subscribes to what goes out.
     policy: Policy,
     shares_api: bool,
@@ -50,7 +38,7 @@ impl Default for Border {
 }
 
 impl Border {
-    pub(super) fn new(inbound: Rules, outbound: Rules, shares_api: bool, is_system: bool) -> Self {
+    pub(crate) fn new(inbound: Rules, outbound: Rules, shares_api: bool, is_system: bool) -> Self {
         let permissions = Permissions { publish: inbound, subscribe: outbound, responses: None };
         let policy = Policy::new(Arc::new(User { permissions, ..User::default() }));
         Self { policy, shares_api, is_system }
@@ -62,20 +50,20 @@ impl Border {
     }
 
     /// Whether a message may come in.
-    pub(super) fn admits(&self, subject: &[u8]) -> bool {
+    pub(crate) fn admits(&self, subject: &[u8]) -> bool {
         !self.stays(subject) && self.policy.allows_publish(subject)
     }
 
     /// Whether a message may go out, to this queue group.
-    pub(super) fn releases(&self, subject: &[u8], queue: &[u8]) -> bool {
+    pub(crate) fn releases(&self, subject: &[u8], queue: &[u8]) -> bool {
         !self.stays(subject) && self.policy.allows_delivery(subject, queue)
     }
 
-    pub(super) fn admits_any_of(&self, filter: &[u8]) -> bool {
+    pub(crate) fn admits_any_of(&self, filter: &[u8]) -> bool {
         !self.stays(filter) && allow_any_of(&self.policy.user.permissions.publish, filter)
     }
 
-    pub(super) fn releases_any_of(&self, filter: &[u8]) -> bool {
+    pub(crate) fn releases_any_of(&self, filter: &[u8]) -> bool {
         !self.stays(filter) && allow_any_of(&self.policy.user.permissions.subscribe, filter)
     }
 }

@@ -1,17 +1,14 @@
 //! The handshake on the side that has dialled.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::json;
 
-use super::handshake::{NO_COMPRESSION, PROTOCOL, join, line, shortened};
-use super::{leaf_mut, max_message};
+use super::handshake::{Agreement, Handshake, NO_COMPRESSION, PROTOCOL, line, shortened};
 use crate::accounts::Space;
-use crate::client::note_for_log;
 use crate::protocol::{Connect, MALFORMED, Violation};
-use crate::{ConnectionId, NATS_VERSION, Router, Rules, User};
+use crate::{ConnectionId, NATS_VERSION, Rules};
 
 /// The time within which a hub must confirm a login. It may have to ask a callout service.
 const CONFIRMATION: Duration = Duration::from_secs(10);
@@ -93,108 +90,109 @@ impl Greeting {
     }
 }
 
-/// Begins the handshake with a hub.
-pub(super) fn dial(
-    router: &mut Router,
-    id: ConnectionId,
-    hub: Greeting,
-    mut remote: Remote,
-    user: Arc<User>,
-) {
-    let (now, own) = (router.now, &router.identity.leaves);
-    let is_isolated = own.isolates || remote.isolates;
-    let login = std::mem::take(&mut remote.login);
-    let client = router.client_mut(id);
-    client.connect = Connect {
-        verbose: false,
-        pedantic: false,
-        echo: false,
-        headers: hub.headers,
-        ..Connect::default()
-    };
-    let leaf = leaf_mut(router, id);
-    leaf.name =
-        shortened(if hub.server_name.is_empty() { &hub.server_id } else { &hub.server_name });
-    leaf.cluster.clone_from(&hub.cluster);
-    leaf.domain.clone_from(&hub.domain);
-    leaf.is_spoke = !remote.is_hub;
-    leaf.is_isolated = is_isolated;
-    leaf.is_jetwake = hub.jetwake_max_message.is_some();
-    leaf.has_traces = hub.proto >= PROTOCOL;
-    leaf.remote = Some(remote.clone());
-    router.client_mut(id).request_check();
-    router.take_login(id);
-    router.admit(now, id, Some(user));
-    if router.connections[id.0].closed.is_some() {
-        return;
+impl Handshake<'_> {
+    /// Describes a new connection to a hub. The router then admits its local user.
+    pub(crate) fn prepare_dial(&mut self, id: ConnectionId, hub: &Greeting, remote: &Remote) {
+        self.connections.client_mut(id).connect = Connect {
+            verbose: false,
+            pedantic: false,
+            echo: false,
+            headers: hub.headers,
+            ..Connect::default()
+        };
+        let leaf = self.connections.leaf_mut(id);
+        leaf.name =
+            shortened(if hub.server_name.is_empty() { &hub.server_id } else { &hub.server_name });
+        leaf.cluster.clone_from(&hub.cluster);
+        leaf.domain.clone_from(&hub.domain);
+        leaf.is_spoke = !remote.is_hub;
+        leaf.is_isolated = self.identity.leaves.isolates || remote.isolates;
+        leaf.is_jetwake = hub.jetwake_max_message.is_some();
+        leaf.has_traces = hub.proto >= PROTOCOL;
+        leaf.remote = Some(Remote { login: Connect::default(), ..remote.clone() });
     }
-    let space = router.client_mut(id).space;
-    let (identity, own) = (&router.identity, &router.identity.leaves);
-    let connect = json!({
-        "version": NATS_VERSION, "server_id": identity.id, "domain": identity.domain,
-        "name": if own.server_name.is_empty() { &identity.id } else { &own.server_name },
-        "cluster": own.cluster, "is_hub": remote.is_hub, "headers": hub.headers, "protocol": PROTOCOL,
-        "jetstream": identity.jetstream && router.accounts.has_jetstream(space),
-        "remote_account": router.accounts.public_name(space), "compress_mode": NO_COMPRESSION,
-        "deny_pub": remote.deny_imports, "isolate": remote.requests_isolation,
-        "user": login.user, "pass": login.pass, "auth_token": login.auth_token,
-        "nkey": login.nkey, "jwt": login.jwt, "sig": login.sig, "jetwake_max_message": max_message(router, id),
-    });
-    router.write(id, |out| out.extend(line("CONNECT", connect).bytes()));
-    router.set_timer(id, Some(now + CONFIRMATION));
-    let is_confirmed = !hub.info_on_connect;
-    take_info(router, id, hub, is_confirmed);
-    router.sweep();
-}
 
-pub(super) fn handle_info(
-    router: &mut Router,
-    id: ConnectionId,
-    json: &[u8],
-) -> Result<(), Violation> {
-    let hub: Greeting = serde_json::from_slice(json).map_err(|_| MALFORMED)?;
-    let is_confirmed = hub.connect_info;
-    take_info(router, id, hub, is_confirmed);
-    Ok(())
-}
+    /// Sends the `CONNECT`. An early release of nats-server confirms no login, so that completes its handshake.
+    pub(crate) fn dial(
+        &mut self,
+        id: ConnectionId,
+        hub: Greeting,
+        remote: &Remote,
+    ) -> Option<Agreement> {
+        let client = self.connections.client(id);
+        let (identity, own, login) = (self.identity, &self.identity.leaves, &remote.login);
+        let connect = json!({
+            "version": NATS_VERSION, "server_id": identity.id, "domain": identity.domain,
+            "name": if own.server_name.is_empty() { &identity.id } else { &own.server_name },
+            "cluster": own.cluster, "is_hub": remote.is_hub, "headers": hub.headers, "protocol": PROTOCOL,
+            "jetstream": identity.jetstream && self.accounts.has_jetstream(client.space),
+            "remote_account": self.accounts.public_name(client.space), "compress_mode": NO_COMPRESSION,
+            "deny_pub": remote.deny_imports, "isolate": remote.requests_isolation,
+            "user": login.user, "pass": login.pass, "auth_token": login.auth_token,
+            "nkey": login.nkey, "jwt": login.jwt, "sig": login.sig,
+            "jetwake_max_message": client.max_leaf_message(self.connections.limits()),
+        });
+        self.connections.write(id, |out| out.extend(line("CONNECT", connect).bytes()));
+        self.connections.set_timer(id, Some(self.connections.now() + CONFIRMATION));
+        let is_confirmed = !hub.info_on_connect;
+        self.take_info(id, hub, is_confirmed)
+    }
 
-/// Applies a hub's `INFO`. That of an accepted connection means nothing.
-fn take_info(router: &mut Router, id: ConnectionId, hub: Greeting, is_confirmed: bool) {
-    let (space, own_domain) = (router.client_mut(id).space, router.identity.domain.clone());
-    let leaf = leaf_mut(router, id);
-    let Some(remote) = &leaf.remote else { return };
-    let urls = if remote.is_websocket {
-        hub.ws_connect_urls
-    } else {
-        hub.leafnode_urls.unwrap_or_default()
-    };
-    if !urls.is_empty() {
-        leaf.urls = urls.iter().take(MAX_URLS).map(|url| shortened(url)).collect();
+    pub(crate) fn handle_info(
+        &mut self,
+        id: ConnectionId,
+        json: &[u8],
+    ) -> Result<Option<Agreement>, Violation> {
+        let hub: Greeting = serde_json::from_slice(json).map_err(|_| MALFORMED)?;
+        let is_confirmed = hub.connect_info;
+        Ok(self.take_info(id, hub, is_confirmed))
     }
-    let max_payload = usize::try_from(hub.max_payload).ok().filter(|most| *most > 0);
-    leaf.max_message = hub.jetwake_max_message.or(max_payload).or(leaf.max_message);
-    if leaf.has_joined || !is_confirmed {
-        return;
+
+    /// Applies a hub's `INFO`. That of an accepted connection means nothing.
+    fn take_info(
+        &mut self,
+        id: ConnectionId,
+        hub: Greeting,
+        is_confirmed: bool,
+    ) -> Option<Agreement> {
+        let space = self.connections.client(id).space;
+        let own_domain = &self.identity.domain;
+        let leaf = self.connections.leaf_mut(id);
+        let remote = leaf.remote.as_ref()?;
+        let urls = if remote.is_websocket {
+            hub.ws_connect_urls
+        } else {
+            hub.leafnode_urls.unwrap_or_default()
+        };
+        if !urls.is_empty() {
+            leaf.urls = urls.iter().take(MAX_URLS).map(|url| shortened(url)).collect();
+        }
+        let max_payload = usize::try_from(hub.max_payload).ok().filter(|most| *most > 0);
+        leaf.max_message = hub.jetwake_max_message.or(max_payload).or(leaf.max_message);
+        if leaf.has_joined || !is_confirmed {
+            return None;
+        }
+        let rules = |of_hub: Option<WireRules>, own: &[String]| {
+            let WireRules { allow, deny } = of_hub.unwrap_or_default();
+            Rules { allow, deny: [&deny.unwrap_or_default(), own].concat() }
+        };
+        let mut inbound = rules(hub.import, &remote.deny_imports);
+        // The hub applies the rules that name a queue group, and those allow no subscription of a leaf.
+        for list in inbound.allow.iter_mut().chain([&mut inbound.deny]) {
+            list.retain(|rule| rule.split_ascii_whitespace().count() == 1);
+        }
+        let outbound = rules(hub.export, &remote.deny_exports);
+        // A hub ends a connection that subscribes to a request for the hub's own JetStream.
+        if !leaf.domain.is_empty() && leaf.domain != *own_domain {
+            inbound.deny.push(format!("$JS.{}.API.>", leaf.domain));
+        }
+        leaf.account = hub.remote_account;
+        let would_extend = space == Space::System && hub.acc_is_sys && leaf.domain == *own_domain;
+        if would_extend && hub.jetstream && self.identity.jetstream {
+            self.connections.log.warn(|| NO_EXTENSION.into());
+        }
+        let first_ping = self.connections.now() + self.identity.leaves.ping_interval;
+        self.connections.set_timer(id, Some(first_ping));
+        Some(Agreement { inbound, outbound, is_system: hub.acc_is_sys || space == Space::System })
     }
-    let rules = |of_hub: Option<WireRules>, own: &[String]| {
-        let WireRules { allow, deny } = of_hub.unwrap_or_default();
-        Rules { allow, deny: [&deny.unwrap_or_default(), own].concat() }
-    };
-    let mut inbound = rules(hub.import, &remote.deny_imports);
-    // The hub applies the rules that name a queue group, and those allow no subscription of a leaf.
-    for list in inbound.allow.iter_mut().chain([&mut inbound.deny]) {
-        list.retain(|rule| rule.split_ascii_whitespace().count() == 1);
-    }
-    let outbound = rules(hub.export, &remote.deny_exports);
-    // A hub ends a connection that subscribes to a request for the hub's own JetStream.
-    if !leaf.domain.is_empty() && leaf.domain != own_domain {
-        inbound.deny.push(format!("$JS.{}.API.>", leaf.domain));
-    }
-    leaf.account = hub.remote_account;
-    let would_extend = space == Space::System && hub.acc_is_sys && leaf.domain == own_domain;
-    if would_extend && hub.jetstream && router.identity.jetstream {
-        note_for_log(router, || NO_EXTENSION.into());
-    }
-    join(router, id, inbound, outbound, hub.acc_is_sys || space == Space::System);
-    router.set_timer(id, Some(router.now + router.identity.leaves.ping_interval));
 }

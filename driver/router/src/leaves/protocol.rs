@@ -9,11 +9,11 @@ use crate::protocol::{
 /// The multiple of `max_control_line` that a line may have, as in nats-server.
 const LINE_FACTOR: usize = 16;
 /// The highest weight of a queue group.
-pub(super) const MAX_WEIGHT: u32 = i32::MAX as u32;
+pub(crate) const MAX_WEIGHT: u32 = i32::MAX as u32;
 
 /// The progress of the handshake, which limits the operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(crate) enum Stage {
     /// Only `CONNECT` may come, so that a stranger cannot make the server buffer a payload.
     Accepting,
     /// The hub has yet to confirm the login.
@@ -22,7 +22,7 @@ pub(super) enum Stage {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Operation<'a> {
+pub(crate) enum Operation<'a> {
     Connect(&'a [u8]),
     Info(&'a [u8]),
     /// `LS+`, or `LS-` with a weight of zero.
@@ -42,7 +42,7 @@ pub(super) enum Operation<'a> {
     Ok,
 }
 
-pub(super) fn words(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn words(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     text.split(|byte| is_space(*byte)).filter(|word| !word.is_empty())
 }
 
@@ -63,7 +63,7 @@ fn last_number(text: &[u8]) -> Result<(&[u8], u64), Violation> {
     Ok((without_last_spaces(&text[..space]), number(&text[space + 1..]).ok_or(MALFORMED)?))
 }
 
-pub(super) fn parse<'a>(
+pub(crate) fn parse<'a>(
     input: &'a [u8],
     limits: &Limits,
     stage: Stage,
@@ -131,7 +131,7 @@ fn parse_message<'a>(
 }
 
 /// Appends `LS+`, or `LS-` for a weight of zero.
-pub(super) fn write_interest(out: &mut Vec<u8>, subject: &[u8], queue: &[u8], weight: u32) {
+pub(crate) fn write_interest(out: &mut Vec<u8>, subject: &[u8], queue: &[u8], weight: u32) {
     out.extend_from_slice(if weight > 0 { b"LS+ " } else { b"LS- " });
     out.extend_from_slice(subject);
     if !queue.is_empty() {
@@ -145,7 +145,7 @@ pub(super) fn write_interest(out: &mut Vec<u8>, subject: &[u8], queue: &[u8], we
 }
 
 /// Appends `LMSG`, or `HMSG` if the message has a header, up to the payload. A space follows each queue.
-pub(super) fn write_head(out: &mut Vec<u8>, message: &Message<'_>, queues: &[u8]) {
+pub(crate) fn write_head(out: &mut Vec<u8>, message: &Message<'_>, queues: &[u8]) {
     let Message { subject, reply, header, .. } = *message;
     out.reserve(subject.len() + reply.len() + queues.len() + header.len() + 32);
     out.extend_from_slice(if header.is_empty() { b"LMSG " } else { b"HMSG " });

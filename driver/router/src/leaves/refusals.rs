@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use super::Leaf;
 use super::handshake::shortened;
-use super::{Leaf, leaf_mut};
-use crate::accounts::Space;
-use crate::{Client, ConnectionId, Router};
+use crate::accounts::{Accounts, Space};
+use crate::connections::Connections;
+use crate::{Client, ConnectionId};
 
 /// nats-server looks for these texts in an error, and then waits before it dials again.
 const LOOP: &str = "Loop detected";
@@ -18,16 +19,21 @@ const DELAYS: [(&str, Duration); 3] =
 const VIOLATION: &str = "Protocol Violation";
 
 /// Ends a connection with an error for the other side and for the log.
-pub(super) fn refuse(router: &mut Router, id: ConnectionId, reason: &'static str, error: String) {
-    router.write_error(id, &error);
-    leaf_mut(router, id).error = Some(error);
-    router.doom(id, reason);
+pub(crate) fn refuse(
+    connections: &mut Connections,
+    id: ConnectionId,
+    reason: &'static str,
+    error: String,
+) {
+    connections.write_error(id, &error);
+    connections.leaf_mut(id).error = Some(error);
+    connections.close(id, reason);
 }
 
 /// Notes the other side's error. It closes the connection itself, if the error calls for that.
-pub(super) fn handle_error(router: &mut Router, id: ConnectionId, text: &[u8]) {
+pub(crate) fn handle_error(connections: &mut Connections, id: ConnectionId, text: &[u8]) {
     let text = shortened(String::from_utf8_lossy(text).trim().trim_matches('\''));
-    let leaf = leaf_mut(router, id);
+    let leaf = connections.leaf_mut(id);
     if let Some((_, delay)) = DELAYS.iter().find(|(part, _)| text.contains(part)) {
         leaf.retry_delay = *delay;
     }
@@ -35,41 +41,46 @@ pub(super) fn handle_error(router: &mut Router, id: ConnectionId, text: &[u8]) {
     let report = format!("the leaf connection to {:?} reports {text:?}", leaf.name);
     leaf.error = Some(text);
     if is_loop {
-        router.doom(id, VIOLATION);
+        connections.close(id, VIOLATION);
     } else if has_joined {
-        crate::client::note_for_log(router, || report);
+        connections.log.warn(|| report);
     }
 }
 
-pub(super) fn report_loop(router: &mut Router, id: ConnectionId) {
-    let space = router.client_mut(id).space;
-    let account = router.accounts.public_name(space);
+pub(crate) fn report_loop(connections: &mut Connections, accounts: &Accounts, id: ConnectionId) {
+    let space = connections.client(id).space;
+    let account = accounts.public_name(space);
     let error = format!(
         "{LOOP} for leafnode account={account:?}. Delaying attempt to reconnect for {LONG_DELAY:?}"
     );
-    leaf_mut(router, id).retry_delay = LONG_DELAY;
-    refuse(router, id, VIOLATION, error);
+    connections.leaf_mut(id).retry_delay = LONG_DELAY;
+    refuse(connections, id, VIOLATION, error);
 }
 
 /// Ends the connection of a leaf that ignores its permissions. A hub has not been told of any.
-pub(super) fn refuse_violation(router: &mut Router, id: ConnectionId, error: String) {
-    if leaf_mut(router, id).is_spoke {
-        return router.note_denial(id, || error);
+pub(crate) fn refuse_violation(
+    connections: &mut Connections,
+    accounts: &Accounts,
+    id: ConnectionId,
+    error: String,
+) {
+    if connections.leaf(id).is_spoke {
+        return connections.note_denial(accounts, id, || error);
     }
-    router.counters.denials += 1;
-    refuse(router, id, VIOLATION, error);
+    connections.counters.denials += 1;
+    refuse(connections, id, VIOLATION, error);
 }
 
 /// Whether a subscription shows that a leaf wants to be a member of this cluster's meta group.
-pub(super) fn asks_to_extend(client: &Client, leaf: &Leaf, subject: &[u8]) -> bool {
+pub(crate) fn asks_to_extend(client: &Client, leaf: &Leaf, subject: &[u8]) -> bool {
     client.space == Space::System
         && !leaf.is_dialled()
         && subject.starts_with(b"$NRG.")
         && subject.ends_with(b"._meta_")
 }
 
-pub(super) fn refuse_extension(router: &mut Router, id: ConnectionId) {
+pub(crate) fn refuse_extension(connections: &mut Connections, id: ConnectionId) {
     let error =
         "a leaf node cannot extend the JetStream of jetwake: give it a JetStream domain of its own";
-    refuse(router, id, "JetStream Extension Refused", error.into());
+    refuse(connections, id, "JetStream Extension Refused", error.into());
 }

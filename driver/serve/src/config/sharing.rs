@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use jetwake::subject::collide;
-use jetwake_router::{Import, Leafnodes, Router, Sharing, SharingError, SharingKind, Tenancy};
+use jetwake_router::{Import, Router, Sharing, SharingError, SharingKind};
 
 use super::access::ClientLimits;
 use super::{Config, GLOBAL};
@@ -25,12 +25,12 @@ pub(crate) struct AccountRules {
 
 impl AccountRules {
     pub(crate) fn apply(&self, router: &mut Router) {
-        self.sharing.apply(router);
+        router.set_sharing(&self.sharing);
         let limits = || self.client_limits.iter();
-        Tenancy(router).limit_connections(
+        router.limit_connections(
             limits().filter_map(|(name, own)| Some((&**name, own.connections?))),
         );
-        Leafnodes(router).limit(limits().filter_map(|(name, own)| Some((&**name, own.leaves?))));
+        router.limit_leaves(limits().filter_map(|(name, own)| Some((&**name, own.leaves?))));
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use jetwake::Time;
 use jetwake_auth::{Account, Change, Deletion, KeyKind, PublicKey, Source};
 use jetwake_net::randomness;
-use jetwake_router::{Leafnodes, Role, STAMP, User};
+use jetwake_router::{Role, STAMP, User};
 use serde_json::{Value, json};
 
 use super::backlog::Backlog;
@@ -74,7 +74,7 @@ async fn serve(shared: &Arc<Shared>, authority: &Arc<Authority>) -> Option<()> {
             timeout = round_is_due => {
                 let reply = format!("{inbox}{}", schedule.next_number());
                 let others = shared.route(|router| {
-                    let hubs = Leafnodes(router).ask_nats_hubs(PACK[0], PACK[1], &reply, pack.hash());
+                    let hubs = router.ask_nats_hubs(PACK[0], PACK[1], &reply, pack.hash());
                     hubs + router.routed_servers().count()
                 });
                 // This server responds too.

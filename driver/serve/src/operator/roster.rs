@@ -7,7 +7,7 @@ use jetwake::Time;
 use jetwake::event::ClientEvent;
 use jetwake::options::AccountOptions;
 use jetwake_auth::{JetStreamLimits, PublicKey, Registry};
-use jetwake_router::{Leafnodes, Sharing, Tenancy};
+use jetwake_router::Sharing;
 use jetwake_tokio::settings::{Account, JetStream};
 
 use super::Books;
@@ -223,16 +223,16 @@ impl Update {
     pub(super) fn apply(self, state: &mut State) {
         let router = &mut state.router;
         if let Some((with, without)) = self.names {
-            Tenancy(router).set_accounts(with, without);
+            router.set_accounts(with, without);
         }
         let limits = self.connection_limits.iter().map(|(name, most)| (&**name, *most));
-        Tenancy(router).limit_connections(limits);
-        Leafnodes(router).limit(self.leaf_limits.iter().map(|(name, most)| (&**name, *most)));
+        router.limit_connections(limits);
+        router.limit_leaves(self.leaf_limits.iter().map(|(name, most)| (&**name, *most)));
         if let Some(sharing) = self.sharing {
-            sharing.apply(router);
+            router.set_sharing(&sharing);
         }
         state.settings.extend(self.for_node);
-        Tenancy(router).recheck(&self.changed);
+        router.recheck(&self.changed);
     }
 }
 

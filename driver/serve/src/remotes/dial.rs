@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jetwake_router::{Greeting, Leafnodes, Remote};
+use jetwake_router::{Greeting, Remote};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -152,7 +152,7 @@ async fn connect(
     remote.requests_isolation = settings.requests_isolation;
     let id = shared.route(|router| {
         let user = leaf_user::of_remote(shared, account, &names)?;
-        Some(Leafnodes(router).connect(shared.now(), address, greeting, remote, user))
+        Some(router.connect_leaf(shared.now(), address, greeting, remote, user))
     });
     let connection = Registered::new(Arc::clone(shared), id.ok_or(NO_ACCOUNT)?);
     let hub = Hub { account: account.clone(), names, certificate };

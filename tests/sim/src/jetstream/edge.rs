@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use jetwake::time::Time;
-use jetwake_router::{ConnectionId, Greeting, Identity, Leafnodes, Limits, Remote, Router};
+use jetwake_router::{ConnectionId, Greeting, Identity, Limits, Remote, Router};
 
 use super::routers::NEVER;
 use crate::dice::Dice;
@@ -44,11 +44,11 @@ pub(super) fn router(seed: u64) -> Router {
 
 /// Opens a leaf connection, up to the hub's greeting. Returns the ends of the leaf and of the hub.
 fn dial(now: Time, leaf: &mut Router, hub: &mut Router) -> (ConnectionId, ConnectionId) {
-    let accepted = Leafnodes(hub).accept(now, None, String::new(), false);
+    let accepted = hub.accept_leaf(now, None, String::new(), false);
     let info = hub.take_output(accepted);
     hub.written(accepted, info.len());
     let greeting = Greeting::parse(&info).expect("a hub begins with its INFO");
-    (Leafnodes(leaf).connect(now, None, greeting, Remote::default(), Arc::default()), accepted)
+    (leaf.connect_leaf(now, None, greeting, Remote::default(), Arc::default()), accepted)
 }
 
 impl Edge {

@@ -1,0 +1,178 @@
+//! What goes on after its sender's operation has ended: held messages, open requests and pulls.
+//!
+//! Invariant: none of them outlasts a right on which it depends.
+
+use bytes::Bytes;
+use jetwake::event::ClientEvent;
+
+use super::Router;
+use crate::ConnectionId;
+use crate::accounts::Space;
+use crate::client::publish_violation;
+use crate::connection::ConnectionKey;
+use crate::connections::Wait;
+use crate::frame::Frame;
+use crate::gate::{Held, Obstacle};
+use crate::protocol::Message;
+use crate::pulls::{LEADERSHIP_CHANGE, Pull};
+use crate::replies::OpenRequest;
+use crate::subjects::without_domain;
+
+impl Router {
+    /// Whether messages wait for the successor of a leader.
+    pub const fn has_held_messages(&self) -> bool {
+        self.holds.bytes() > 0
+    }
+
+    /// Performs [`ClientCommand::Hold`](jetwake::command::ClientCommand::Hold).
+    pub(super) fn hold_everywhere(&mut self, space: Space, name: &str, subjects: &[Bytes]) {
+        let local = |subject: &Bytes| {
+            without_domain(&self.identity.domain, subject).unwrap_or_else(|| subject.to_vec())
+        };
+        let subjects = &subjects.iter().map(local).collect::<Vec<_>>().join(&b' ');
+        self.holds.begin(self.connections.now(), space, name.as_bytes(), subjects);
+        self.broadcast(&Frame::Hold { space, name: name.as_bytes(), subjects });
+        let barrier = self.send_barrier();
+        self.holds.await_barrier(barrier, space, name);
+        self.confirm_holds();
+    }
+
+    /// Tells the node of its holds that have begun on all servers.
+    pub(super) fn confirm_holds(&mut self) {
+        for (space, name) in
+            self.holds.take_confirmed(|barrier| self.connections.has_passed(barrier))
+        {
+            self.send_to_node(space, |queue| queue.push(ClientEvent::Held(name), 0));
+        }
+    }
+
+    /// Sends held messages to JetStream, as far as the gate still clears them and no other hold covers them.
+    pub(super) fn release(&mut self, messages: Vec<Held>) {
+        for message in messages {
+            self.release_one(message);
+        }
+        self.connections.resume(Wait::Holds);
+    }
+
+    pub(super) fn release_one(&mut self, held: Held) {
+        if let Some(hold) = self.holds.covering(&held.envelope()) {
+            return self.holds.keep(hold, held);
+        }
+        let obstacle = match self.gate().clear_held(&held) {
+            Ok(message) if self.forwarding().forward(&message) => return,
+            Ok(_) => Obstacle::NoWay,
+            Err(obstacle) => obstacle,
+        };
+        let envelope = held.envelope();
+        let sender = held.publisher().filter(|key| self.connections.open_by_key(*key).is_some());
+        match (obstacle, sender) {
+            (Obstacle::Undecided, Some(sender)) => self.holds.keep_undecided(sender, held),
+            (Obstacle::Denied, Some(sender)) => {
+                self.connections.deny(
+                    &self.accounts,
+                    sender.id,
+                    &publish_violation(held.published_subject()),
+                );
+                self.subscriptions().withdraw_request(envelope.reply);
+            }
+            (Obstacle::NoWay, Some(sender)) => {
+                self.report_no_responders(
+                    sender.id,
+                    held.published_subject(),
+                    held.published_reply(),
+                );
+                self.subscriptions().withdraw_request(envelope.reply);
+            }
+            (Obstacle::RevokedPull, _) => {
+                let status = Message {
+                    subject: envelope.reply,
+                    header: LEADERSHIP_CHANGE,
+                    ..Message::default()
+                };
+                self.send_own(envelope.space, status);
+            }
+            (_, None) => {}
+        }
+    }
+
+    /// Tells the local clients that their pulls to a subject have ended.
+    pub(super) fn end_pulls(&mut self, space: Space, subject: &[u8]) {
+        for Pull { client, inbox, .. } in self.pulls.take(space, subject) {
+            // A pull that has crossed has this server's reply subject.
+            let original = self.replies.original(&inbox);
+            self.ask_to_pull_again(client, original.as_deref().unwrap_or(&inbox));
+        }
+        self.connections.memory.count_pulls(self.pulls.bytes());
+    }
+
+    fn ask_to_pull_again(&mut self, client: ConnectionKey, inbox: &[u8]) {
+        if self.connections.open_by_key(client).is_some() {
+            self.answer(client.id, inbox, LEADERSHIP_CHANGE, b"");
+        }
+    }
+
+    /// Ends the pulls with this number on the local node, and those that a leader passes on later.
+    pub(super) fn revoke_pulls(&mut self, space: Space, puller: u64) {
+        self.pulls.revoke(self.connections.now(), puller);
+        self.connections.memory.count_pulls(self.pulls.bytes());
+        self.send_to_node(space, |queue| queue.push(ClientEvent::RevokePulls(puller), 0));
+    }
+
+    /// Ends what a client has begun under other rights than it has now. A closed one has none.
+    pub(super) fn end_old_rights(&mut self, id: ConnectionId) {
+        let key = self.connections.key(id);
+        let client = self.connections.client_mut(id);
+        let space = client.space;
+        if let Some(puller) = client.puller.take() {
+            self.broadcast(&Frame::RevokePulls(space, puller));
+            self.revoke_pulls(space, puller);
+        }
+        let is_open = self.connections.open(id).is_some();
+        let client = self.connections.client(id);
+        if client.has_imported {
+            let has_ended = |request: &&OpenRequest| {
+                request.terms.sender == Some(key)
+                    && !(is_open && client.may_publish(request.passage.subject()))
+            };
+            let ended = self.replies.of_account(space).filter(has_ended).cloned().collect();
+            self.end_requests(ended);
+        }
+        if !is_open && self.has_held_messages() {
+            self.holds.discard(|message| message.publisher() == Some(key));
+            self.resume_after_discard();
+        }
+    }
+
+    /// Ends what the connections that have left had begun in accounts whose users change. Nothing can confirm their
+    /// rights.
+    pub(super) fn end_rights_of_departed(&mut self, is_changed: impl Fn(Space) -> bool) {
+        let has_left = |key: ConnectionKey| self.connections.open_by_key(key).is_none();
+        self.holds.discard(|message| {
+            message.publisher().is_some_and(has_left) && is_changed(message.published_space())
+        });
+        let has_ended = |request: &&OpenRequest| {
+            request.terms.sender.is_some_and(has_left) && is_changed(request.terms.requester)
+        };
+        let ended = self.replies.all().filter(has_ended).cloned().collect();
+        self.end_requests(ended);
+        self.resume_after_discard();
+    }
+
+    /// No hold may be left whose end would let the stalled senders go on.
+    fn resume_after_discard(&mut self) {
+        if !self.has_held_messages() {
+            self.connections.resume(Wait::Holds);
+        }
+    }
+
+    /// Ends requests that have crossed into another account. The client of a pull learns of that.
+    pub(super) fn end_requests(&mut self, requests: Vec<OpenRequest>) {
+        for request in requests {
+            let original = self.replies.original(&request.reply());
+            self.subscriptions().close_request(request.id);
+            if let Some(client) = request.terms.puller() {
+                self.ask_to_pull_again(client, original.as_deref().unwrap_or(&request.reply()));
+            }
+        }
+    }
+}
