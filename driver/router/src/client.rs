@@ -60,6 +60,8 @@ pub struct Client {
     pub(crate) has_imported: bool,
     /// The number that its [pulls](crate::pulls) have had since its rights last changed.
     pub(crate) puller: Option<u64>,
+    /// Whether a pull of the client has gone over a leaf connection.
+    pub(crate) has_pulled_over_leaf: bool,
     pub(crate) subscriptions: BTreeMap<Bytes, usize>,
     pub(crate) responses: Responses,
     /// The memory of the subscriptions.
@@ -119,6 +121,7 @@ impl Client {
             has_published: false,
             has_imported: false,
             puller: None,
+            has_pulled_over_leaf: false,
             subscriptions: BTreeMap::new(),
             responses: Responses::default(),
             held: 0,

@@ -89,17 +89,18 @@ impl Router {
         let client = self.connections.client(id);
         let old_max_payload = client.limits(self.limits()).max_payload;
         let has_changed = client.policy.as_ref().is_some_and(|old| !old.grants_the_same(&policy));
-        if has_changed && client.leaf.is_some() {
-            // The other side learns its permissions only in a handshake.
+        let may_publish_otherwise = (client.policy.as_ref())
+            .is_some_and(|old| old.user.permissions.publish != policy.user.permissions.publish);
+        // A leaf's other side learns its permissions only in a handshake, and ends a pull only with its inbox.
+        if has_changed && client.leaf.is_some()
+            || may_publish_otherwise && client.has_pulled_over_leaf
+        {
             return self.connections.close(id, "Permissions Changed");
         }
         let client = self.connections.client_mut(id);
         let old = replace(&mut client.policy, Some(Arc::clone(&policy)));
         client.space = space;
         client.complete_login();
-        let may_publish_otherwise = old
-            .as_ref()
-            .is_some_and(|old| old.user.permissions.publish != policy.user.permissions.publish);
         // A delivery does not say which pull has asked for it.
         let drops_deliveries =
             may_publish_otherwise && (client.puller.is_some() || client.has_imported);

@@ -15,7 +15,8 @@ use crate::imports::REQUEST_INFO;
 use crate::mappings::Mapped;
 use crate::protocol::{Message, Violation, with_field};
 use crate::subjects::{
-    ACK, API, API_INFO, MONITORING, NEXT, RESTORE, has_empty_token, is_call, without_domain,
+    ACK, API, API_INFO, MONITORING, NEXT, RESTORE, has_empty_token, is_call, is_pull,
+    without_domain,
 };
 use crate::trace::{Trace, TraceEvent, TraceOptions};
 use crate::{ConnectionId, Role};
@@ -144,6 +145,9 @@ impl Router {
         if reply.is_empty() {
             return;
         }
+        if self.is_pull_over_leaf(message.envelope()) {
+            self.connections.client_mut(id).has_pulled_over_leaf = true;
+        }
         let is_operators = space == Space::System && is_received && needs_operator(&to);
         if self.lacks_jetstream(space, to)
             && !is_operators
@@ -153,6 +157,13 @@ impl Router {
         } else if !is_received {
             self.report_no_responders(id, &to, reply);
         }
+    }
+
+    fn is_pull_over_leaf(&self, &Envelope { space, to, payload, .. }: &Envelope<'_>) -> bool {
+        is_pull(&to, payload)
+            && (!to.starts_with(API)
+                || self.identity.leaves.shares_api(self.accounts.public_name(space)))
+            && self.table.any(space, to, |entry| !entry.leaves.is_empty())
     }
 
     /// Whether an API request gets the error that its account has no JetStream. An account that imports the

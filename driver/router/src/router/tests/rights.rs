@@ -204,6 +204,25 @@ fn the_nodes_end_the_pulls_of_a_client_whose_rights_change() {
 }
 
 #[test]
+fn a_client_that_has_pulled_over_a_leaf_is_closed_when_its_permissions_change() {
+    const REMOTE: &str = "$JS.edge.API.CONSUMER.MSG.NEXT.S.C";
+    for (subject, user, is_closed) in [
+        (REMOTE, denied(REMOTE), true),
+        (REMOTE, user_of("B"), false),
+        (NEXT, denied(NEXT), false),
+        ("$JS.edge.API.INFO", denied(REMOTE), false),
+    ] {
+        let mut mesh = Mesh::sharing(&Subjects::default());
+        let leaf = mesh.spoke_as(1, "", &user_of("B"));
+        mesh.say(leaf, "LS+ $JS.>|");
+        let client = mesh.member(0, "B", &format!("SUB r 1|PUB {subject} r 0||"));
+        mesh.reload(0);
+        mesh.admit(client, Some(&user));
+        assert_eq!(mesh.closed(client), is_closed.then_some("Permissions Changed"), "{subject}");
+    }
+}
+
+#[test]
 fn a_connection_gets_nothing_during_its_check_and_then_what_its_new_user_may_have() {
     let mut restricted = user_of("B");
     restricted.permissions.subscribe.deny = vec!["a".into()];
