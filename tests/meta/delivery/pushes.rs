@@ -5,6 +5,7 @@ use jetwake::time::Duration;
 use serde_json::json;
 
 use super::{Client, run};
+use crate::rig::Servers;
 
 #[test]
 fn a_push_consumer_sends_only_while_a_client_subscribes() {
