@@ -8,14 +8,17 @@ mod directory;
 mod login;
 mod pack;
 mod resolver;
+mod responses;
 mod roster;
 mod rounds;
+mod unsaved;
+mod writer;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jetwake::Time;
-use jetwake_auth::Registry;
+use jetwake_auth::{PublicKey, Registry};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -23,6 +26,8 @@ pub(crate) use self::books::Books;
 pub(crate) use self::login::log_in;
 pub(crate) use self::roster::Roster;
 use self::rounds::Rounds;
+use self::unsaved::{Faults, Unsaved};
+use self::writer::Writer;
 use crate::config::Config;
 use crate::config::operator::{OperatorMode, RESOLVER};
 use crate::error::ServeError;
@@ -34,6 +39,8 @@ const MAX_SLEEP: Duration = Duration::from_secs(10);
 const MAX_NODE_DELAY: Duration = Duration::from_millis(700);
 /// The time between two attempts to store the changes that the resolver's directory lacks.
 const STORE_AGAIN: Duration = Duration::from_secs(1);
+/// The time after which the write of one account counts as failed.
+const MAX_WRITE: Duration = Duration::from_secs(5);
 
 /// Waits until the node has taken the published accounts, so that their JetStream responds.
 async fn await_node(shared: &Shared) {
@@ -63,8 +70,9 @@ pub(crate) struct Standing {
 /// The accounts of a server in operator mode.
 pub(crate) struct Authority {
     standing: watch::Sender<Arc<Standing>>,
-    /// Its holder may wait for the disk, so the threads for connections never take it.
+    /// Its holder may read the directory, so the threads for connections never take it.
     office: Mutex<Office>,
+    writer: tokio::sync::Mutex<Writer>,
     /// The reason why a restart would undo a change, if it would.
     storage_fault: watch::Sender<Option<String>>,
     pub(crate) rounds: Rounds,
@@ -92,6 +100,7 @@ impl Authority {
         Ok(Some(Arc::new(Self {
             standing: watch::Sender::new(Arc::new(standing)),
             office: Mutex::new(Office { books, roster: Roster::default() }),
+            writer: tokio::sync::Mutex::default(),
             storage_fault: watch::Sender::new(None),
             rounds: Rounds::default(),
             is_clustered: config.is_clustered(),
@@ -143,20 +152,54 @@ impl Authority {
         );
     }
 
-    /// Writes the changes that the directory lacks, until it has them.
-    async fn keep_storing(self: &Arc<Self>) {
-        let mut faults = self.storage_fault.subscribe();
-        while faults.wait_for(Option::is_some).await.is_ok() {
-            tokio::time::sleep(STORE_AGAIN).await;
+    /// Works with the books on another thread. Returns `None` if the server stops.
+    async fn with_books<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&mut Books) -> T + Send + 'static,
+    ) -> Option<T> {
+        let this = Arc::clone(self);
+        let work = move || {
+            let books = &mut this.office().books;
+            let result = work(books);
+            this.report_storage(books);
+            result
+        };
+        tokio::task::spawn_blocking(work).await.ok()
+    }
+
+    /// Writes the selected accounts. Returns all accounts whose change the directory has failed to take.
+    async fn store(self: &Arc<Self>, select: fn(&Unsaved) -> Vec<PublicKey>) -> Option<Faults> {
+        let mut writer = self.writer.lock().await;
+        for key in self.with_books(move |books| select(&books.unsaved)).await? {
             let this = Arc::clone(self);
-            let store = move || {
-                let mut office = this.office();
-                office.books.save_all();
-                this.report_storage(&office.books);
-            };
-            if tokio::task::spawn_blocking(store).await.is_err() {
-                return;
+            if writer.run(MAX_WRITE, move || this.write(key)).await.is_err() {
+                self.with_books(Books::note_stall).await?;
+                break;
             }
+        }
+        self.with_books(|books| books.unsaved.faults().clone()).await
+    }
+
+    /// Does not hold the office meanwhile, so that rights end while the disk hangs.
+    fn write(&self, key: PublicKey) {
+        let Some(write) = self.office().books.plan_write(key) else { return };
+        let result = write.run();
+        self.office().books.unsaved.note_result(&write, result);
+    }
+
+    /// Stores the changes of a reload, and those whose write has failed.
+    async fn keep_storing(self: &Arc<Self>) {
+        let (mut standings, mut faults) = (self.standing.subscribe(), self.storage_fault.subscribe());
+        loop {
+            let is_due_again = async {
+                faults.wait_for(Option::is_some).await.map(drop).ok();
+                tokio::time::sleep(STORE_AGAIN).await;
+            };
+            tokio::select! {
+                _ = standings.changed() => {}
+                () = is_due_again => {}
+            }
+            self.store(Unsaved::keys).await;
         }
     }
 

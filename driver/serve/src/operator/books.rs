@@ -1,32 +1,23 @@
 //! Keeps the registry of accounts and the resolver's directory the same.
 //!
-//! Invariant: while the directory lacks a change that the registry has, [`Books::storage_fault`] says so.
+//! Invariant: once the directory has failed to take a change, [`Books::storage_fault`] says so until it has it.
 
 mod loading;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
-use std::io;
 use std::sync::Arc;
 
 use jetwake::Time;
 use jetwake_auth::{Account, Change, Deletion, PublicKey, Registry, Source};
 
 use super::directory::Directory;
+use super::unsaved::{Unsaved, Write};
 use crate::LOG;
 use crate::config::operator::{FullResolver, OperatorMode};
 use crate::shared::wall_clock;
 
 pub(super) type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
-
-/// What a directory has yet to get of one account.
-#[derive(Default)]
-struct Unsaved {
-    jwt: Option<(String, Time)>,
-    deletion: Option<Deletion>,
-    /// The error of the last attempt to write it.
-    fault: String,
-}
 
 pub(crate) struct Books {
     pub(super) mode: OperatorMode,
@@ -34,7 +25,7 @@ pub(crate) struct Books {
     /// The accounts that have changed since the router was last told.
     pub(super) changed: Vec<PublicKey>,
     /// A change applies even if the disk fails, because it may be a revocation.
-    unsaved: BTreeMap<PublicKey, Unsaved>,
+    pub(super) unsaved: Unsaved,
     /// The accounts whose file a reload has found missing or outdated. The registry keeps no JWT's text.
     lost: BTreeSet<PublicKey>,
     /// The last JWT, with its stamp, of each account that a reload has removed. A later one may add it again.
@@ -73,10 +64,10 @@ impl Books {
             return Err(format!("jwt store is full: it holds at most {limit} accounts").into());
         }
         let key = change.key();
-        let unsaved = self.unsaved.entry(key).or_default();
         match &change {
-            Change::Update(_, stamp) => unsaved.jwt = Some((jwt.into(), *stamp)),
-            Change::Delete(_, record) => unsaved.deletion = Some(record.clone()),
+            _ if self.full().is_none() => {}
+            Change::Update(_, stamp) => self.unsaved.of(key).jwt = Some((jwt.into(), *stamp)),
+            Change::Delete(_, record) => self.unsaved.of(key).deletion = Some(record.clone()),
         }
         let is_update = matches!(change, Change::Update(..));
         self.changed.push(key);
@@ -84,60 +75,34 @@ impl Books {
         if is_update || self.registry.is_deleted(key) {
             self.lost.remove(&key);
         }
-        self.save(key)
+        Ok(())
     }
 
     /// Notes a JWT for the directory, if it is the present one of an account whose file is lost.
     fn restore(&mut self, key: PublicKey, jwt: &str) {
         if self.registry.has_jwt(key, jwt) && self.lost.remove(&key) {
             let stamp = self.registry.stamp_of(key);
-            self.unsaved.entry(key).or_default().jwt = stamp.map(|stamp| (jwt.into(), stamp));
+            self.unsaved.of(key).jwt = stamp.map(|stamp| (jwt.into(), stamp));
         }
     }
 
-    /// Writes what the directory lacks of an account.
-    fn save(&mut self, key: PublicKey) -> Outcome<()> {
-        let Err(why) = self.write(key) else {
-            self.unsaved.remove(&key);
-            return Ok(());
-        };
-        self.unsaved.entry(key).or_default().fault = why.to_string();
-        Err(format!("the change applies, but a restart would undo it: {why}").into())
+    /// The write that gives the directory what it lacks of an account.
+    pub(super) fn plan_write(&self, key: PublicKey) -> Option<Write> {
+        let (resolver, files) = (self.full()?.clone(), self.unsaved.get(key)?.clone());
+        Some(Write { resolver, key, files, is_deleted: self.registry.is_deleted(key) })
     }
 
-    /// A crash between the steps leaves a deleted account deleted.
-    fn write(&self, key: PublicKey) -> io::Result<()> {
-        if let (Some(directory), Some(Unsaved { jwt, deletion, .. })) =
-            (self.full().map(Directory), self.unsaved.get(&key))
-        {
-            deletion.iter().try_for_each(|record| directory.store_deletion(key, record))?;
-            match jwt {
-                _ if self.registry.is_deleted(key) => directory.remove_jwt(key)?,
-                Some((jwt, stamp)) => directory.store_jwt(key, jwt, *stamp)?,
-                None => {}
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether the directory lacks a change that this server can write again.
-    pub(super) fn has_unsaved(&self) -> bool {
-        !self.unsaved.is_empty()
-    }
-
-    /// Tries again to write those changes.
-    pub(super) fn save_all(&mut self) {
-        for key in Vec::from_iter(self.unsaved.keys().copied()) {
-            if self.save(key).is_ok() {
-                tracing::info!(target: LOG, "account {key}: its change is stored now");
-            }
+    /// Notes that the directory's disk does not respond.
+    pub(super) fn note_stall(&mut self) {
+        if let Some(FullResolver { dir, .. }) = &self.mode.full {
+            self.unsaved.fail_all(&format!("a write in {} hangs: check its disk", dir.display()));
         }
     }
 
     /// The cause and the remedy, if a restart would undo a change.
     pub(super) fn storage_fault(&self) -> Option<String> {
-        let cause = if let Some(Unsaved { fault, .. }) = self.unsaved.values().next() {
-            format!("{fault}: make the directory writable, or free space on its disk")
+        let cause = if let Some(fault) = self.unsaved.faults().values().next() {
+            fault.clone()
         } else {
             let path = Directory(self.full()?).jwt_path(*self.lost.first()?);
             format!("{} is missing or outdated: push the account again", path.display())
@@ -162,7 +127,6 @@ impl Books {
             self.commit(change, jwt)?;
         }
         self.restore(key, jwt);
-        self.save(key)?;
         Ok(if self.registry.is_deleted(key) {
             "jwt update skipped: the account is deleted, and only a changed JWT restores it"
         } else if self.full().is_none() && self.preloaded_jwt(key) != Some(jwt) {
@@ -188,19 +152,18 @@ impl Books {
         }
     }
 
-    /// Performs an operator's request to delete accounts. Returns their number.
-    pub(super) fn delete(&mut self, request: &str, stamp: Time) -> Outcome<usize> {
+    /// Performs an operator's request to delete accounts. Returns their keys.
+    pub(super) fn delete(&mut self, request: &str, stamp: Time) -> Outcome<Vec<PublicKey>> {
         self.check_deletes()?;
         let planned = self.registry.plan_deletions(request, stamp)?;
-        let mut outcome = Ok(planned.len());
-        for (key, change) in planned {
-            if let Some(Err(why)) = change.map(|change| self.commit(change, "")) {
-                outcome = Err(why);
-            } else if !self.registry.is_deleted(key) {
-                outcome = Err(format!("account {key} has been pushed since the request").into());
-            }
+        let keys = Vec::from_iter(planned.iter().map(|(key, _)| *key));
+        for change in planned.into_iter().filter_map(|(_, change)| change) {
+            self.commit(change, "")?;
         }
-        outcome
+        match keys.iter().find(|key| !self.registry.is_deleted(**key)) {
+            Some(key) => Err(format!("account {key} has been pushed since the request").into()),
+            None => Ok(keys),
+        }
     }
 
     /// Takes another server's record of a deletion, if it is newer.
@@ -215,7 +178,7 @@ impl Books {
     /// The text of an account's JWT, if the account is in the directory.
     pub(super) fn jwt(&self, key: PublicKey) -> Option<String> {
         let directory = self.registry.account(key).and(self.full()).map(Directory)?;
-        if let Some((jwt, _)) = self.unsaved.get(&key).and_then(|unsaved| unsaved.jwt.as_ref()) {
+        if let Some((jwt, _)) = self.unsaved.get(key).and_then(|files| files.jwt.as_ref()) {
             return Some(jwt.clone());
         }
         let read =

@@ -10,14 +10,14 @@ use jetwake::Time;
 use jetwake_auth::{Account, Change, Deletion, KeyKind, PublicKey, Source};
 use jetwake_net::randomness;
 use jetwake_router::{Role, STAMP, User};
-use serde_json::{Value, json};
 
 use super::backlog::Backlog;
 use super::books::Outcome;
 use super::pack::Pack;
+use super::responses::{Response, Verdict, envelope};
 use super::rounds::Schedule;
+use super::unsaved::Unsaved;
 use super::{Authority, Books, await_node};
-use crate::LOG;
 use crate::internal_client::{Incoming, InternalClient};
 use crate::shared::{Shared, wall_clock};
 
@@ -108,15 +108,21 @@ async fn serve(shared: &Arc<Shared>, authority: &Arc<Authority>) -> Option<()> {
         } else {
             Vec::new()
         };
+        // Each of many slices must not repeat the failed writes of the others.
+        let to_store = if lines.is_empty() { Unsaved::keys } else { Unsaved::keys_without_fault };
         let (own_shared, own_authority) = (Arc::clone(shared), Arc::clone(authority));
         let work = move || handle_all(&own_shared, &own_authority, &requests, &lines);
         let (responses, has_changed) = tokio::task::spawn_blocking(work).await.ok()?;
+        let faults = authority.store(to_store).await?;
         if has_changed {
             await_node(shared).await;
         }
-        for (reply, payload) in responses {
-            client.ready().await;
-            client.publish(&reply, "", "", payload.as_bytes());
+        for (reply, response) in responses {
+            let payload = response.conclude(shared, &faults);
+            if !reply.is_empty() {
+                client.ready().await;
+                client.publish(&reply, "", "", payload.as_bytes());
+            }
         }
         backlog.take_ends().into_iter().for_each(|number| schedule.note_end(number));
     }
@@ -128,14 +134,12 @@ fn handle_all(
     authority: &Authority,
     requests: &[Incoming],
     lines: &[(PublicKey, String)],
-) -> (Vec<(String, String)>, bool) {
+) -> (Vec<(String, Response)>, bool) {
     let (mut office, mut responses) = (authority.office(), Vec::new());
     let mut desk = Desk { shared, books: &mut office.books };
     for request in requests {
-        let payloads = desk.handle(request);
-        if !request.reply.is_empty() {
-            responses.extend(payloads.into_iter().map(|payload| (request.reply.clone(), payload)));
-        }
+        let own = desk.handle(request).into_iter();
+        responses.extend(own.map(|response| (request.reply.clone(), response)));
     }
     for (key, line) in lines {
         if let Err(why) = desk.merge(*key, line) {
@@ -146,7 +150,6 @@ fn handle_all(
     if has_changed {
         authority.publish(shared, &mut office);
     }
-    authority.report_storage(&office.books);
     (responses, has_changed)
 }
 
@@ -160,7 +163,7 @@ struct Desk<'a> {
 }
 
 impl Desk<'_> {
-    fn handle(&mut self, message: &Incoming) -> Vec<String> {
+    fn handle(&mut self, message: &Incoming) -> Vec<Response> {
         let text = String::from_utf8_lossy(&message.payload);
         // A request through an import has none.
         let stamp = message.field(STAMP).and_then(time_of).unwrap_or_else(wall_clock);
@@ -171,87 +174,51 @@ impl Desk<'_> {
             | ["ACCOUNT", name, "CLAIMS", "UPDATE"] => {
                 vec![self.update(Some(name), text.trim(), stamp)]
             }
-            ["REQ", "CLAIMS", "DELETE"] => {
-                let deleted = self
-                    .books
-                    .delete(&text, stamp)
-                    .map(|count| format!("deleted {count} accounts"));
-                vec![self.report(
-                    None,
-                    deleted.map_err(|why| format!("delete accounts request failed - {why}")),
-                )]
-            }
+            ["REQ", "CLAIMS", "DELETE"] => vec![self.delete(&text, stamp)],
             ["REQ", "CLAIMS", "LIST"] => {
-                vec![
-                    self.envelope(
-                        "data",
-                        keys(self.books).iter().map(PublicKey::to_string).collect(),
-                    ),
-                ]
+                let list = keys(self.books).iter().map(PublicKey::to_string).collect();
+                vec![Response::Text(envelope(self.shared, "data", list))]
             }
             ["REQ", "CLAIMS", "PACK"] => {
                 let pack = |key| Some(format!("{key}|{}", self.books.jwt(key)?));
-                keys(self.books).into_iter().filter_map(pack).chain([String::new()]).collect()
+                Response::lines(keys(self.books).into_iter().filter_map(pack))
             }
             ["REQ", "ACCOUNT", name, "CLAIMS", "LOOKUP"] => {
                 let jwt =
                     PublicKey::parse(KeyKind::Account, name).and_then(|key| self.books.jwt(key));
-                vec![jwt.unwrap_or_default()]
+                vec![Response::Text(jwt.unwrap_or_default())]
             }
             ["REQ", "CLAIMS", "JETWAKE_SYNC"] => {
                 let news = self.books.registry.news_for(&message.payload);
-                news.iter()
-                    .filter_map(|change| self.line_of(change))
-                    .chain([String::new()])
-                    .collect()
+                Response::lines(news.iter().filter_map(|change| self.line_of(change)))
             }
             _ => Vec::new(),
         }
     }
 
     /// `named` is the account in the request's subject, if that has one.
-    fn update(&mut self, named: Option<&str>, jwt: &str, stamp: Time) -> String {
+    fn update(&mut self, named: Option<&str>, jwt: &str, stamp: Time) -> Response {
         let account = match Account::decode(jwt) {
             Ok(account) => account,
             Err(why) => {
                 let name = Account::subject_of(jwt).map_or("n/a".into(), |key| key.to_string());
-                return self.report(Some(&name), Err(format!("jwt validation failed - {why}")));
+                let (account, outcome) = (Some(name), Err(why.into()));
+                return Response::Verdict(Verdict { account, failure: "jwt validation failed", outcome });
             }
         };
-        let name = account.key().to_string();
+        let (key, name) = (account.key(), account.key().to_string());
         let outcome = match named {
             Some(named) if named != name => Err("subject does not match jwt content".into()),
             _ => self.books.push(account, jwt, stamp),
         };
-        let outcome = outcome.map(String::from);
-        self.report(
-            Some(&name),
-            outcome.map_err(|why| format!("jwt update resulted in error - {why}")),
-        )
+        let outcome = outcome.map(|message| (message.into(), vec![key]));
+        Response::Verdict(Verdict { account: Some(name), failure: "jwt update resulted in error", outcome })
     }
 
-    /// Logs the outcome of a change, and returns the response. Upstream: `respondToUpdate`.
-    fn report(&self, account: Option<&str>, outcome: Result<String, String>) -> String {
-        let about = account.map(|name| format!("account {name}: ")).unwrap_or_default();
-        let (key, mut fields) = match outcome {
-            Ok(message) => {
-                tracing::info!(target: LOG, "{about}{message}");
-                ("data", json!({ "code": 200, "message": message }))
-            }
-            Err(description) => {
-                self.shared.refused_claims.log(format_args!("{about}{description}"));
-                ("error", json!({ "code": 500, "description": description }))
-            }
-        };
-        if let Some(name) = account {
-            fields["account"] = name.into();
-        }
-        self.envelope(key, fields)
-    }
-
-    fn envelope(&self, key: &str, value: Value) -> String {
-        json!({ "server": self.shared.route(|router| router.describe_server()), key: value })
-            .to_string()
+    fn delete(&mut self, request: &str, stamp: Time) -> Response {
+        let deleted = self.books.delete(request, stamp);
+        let outcome = deleted.map(|keys| (format!("deleted {} accounts", keys.len()), keys));
+        Response::Verdict(Verdict { account: None, failure: "delete accounts request failed", outcome })
     }
 
     fn line_of(&self, change: &Change) -> Option<String> {

@@ -44,7 +44,7 @@ impl Server {
         // No push may come between this reading of the accounts and its effect.
         let mut office =
             self.shared.authority.as_ref().map(|authority| (authority, authority.office()));
-        let books = match office.as_mut().zip(config.operator.as_ref()) {
+        let books = match office.as_ref().zip(config.operator.as_ref()) {
             Some(((_, office), mode)) => Some(office.books.reload(mode)?),
             None => None,
         };

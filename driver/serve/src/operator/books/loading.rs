@@ -41,13 +41,19 @@ impl Books {
 
     /// Reads the directory, and adds the preloaded JWTs that are newer than its own.
     pub(crate) fn open(mode: &OperatorMode) -> Result<Self, ServeError> {
-        Loader::new(mode, None).load()
+        let mut books = Loader::new(mode, None).load()?;
+        for key in books.unsaved.keys() {
+            if let Some(write) = books.plan_write(key) {
+                write.run().map_err(unusable)?;
+                books.unsaved.note_result(&write, Ok(()));
+            }
+        }
+        Ok(books)
     }
 
     /// The books that follow these in a reload. All of their accounts count as changed.
-    pub(crate) fn reload(&mut self, mode: &OperatorMode) -> Result<Self, ServeError> {
-        self.save_all();
-        if let Some(fault) = self.storage_fault().filter(|_| self.has_unsaved()) {
+    pub(crate) fn reload(&self, mode: &OperatorMode) -> Result<Self, ServeError> {
+        if let Some(fault) = self.storage_fault().filter(|_| !self.unsaved.faults().is_empty()) {
             return Err(unusable(fault));
         }
         let mut books = Loader::new(mode, Some(self)).load()?;
@@ -71,7 +77,7 @@ impl<'a> Loader<'a> {
             mode: mode.clone(),
             registry: Arc::new(Registry::new(mode.trust.clone())),
             changed: Vec::new(),
-            unsaved: BTreeMap::new(),
+            unsaved: previous.filter(|_| mode.full.is_some()).map(|books| books.unsaved.clone()).unwrap_or_default(),
             lost: BTreeSet::new(),
             withdrawn: BTreeMap::new(),
             preloaded: BTreeMap::new(),
@@ -93,7 +99,6 @@ impl<'a> Loader<'a> {
         for (preload, account) in preloads {
             self.add_preload(preload, account).map_err(unusable)?;
         }
-        self.books.save_all();
         if let Some(fault) = self.books.storage_fault() {
             tracing::warn!(target: LOG, "{RESOLVER}: {fault}");
         }
@@ -150,7 +155,9 @@ impl<'a> Loader<'a> {
             self.registry().await_system_account();
         }
         self.read_deletions(&directory, &listing)?;
-        self.books.lost = self.books.registry.accounts().map(Account::key).collect();
+        let Books { registry, unsaved, lost, .. } = &mut self.books;
+        let is_due = |key: &PublicKey| unsaved.get(*key).is_some_and(|files| files.jwt.is_some());
+        *lost = registry.accounts().map(Account::key).filter(|key| !is_due(key)).collect();
         for key in listing.jwts {
             let Err(why) = self.read_jwt(&directory, key) else { continue };
             if self.books.registry.account(key).is_some() {
@@ -171,7 +178,7 @@ impl<'a> Loader<'a> {
         for (key, record) in self.previous.iter().flat_map(|books| books.registry.deletions()) {
             if deletions.get(&key).is_none_or(|stored| stored < record) {
                 deletions.insert(key, record.clone());
-                self.books.unsaved.entry(key).or_default().deletion = Some(record.clone());
+                self.books.unsaved.of(key).deletion = Some(record.clone());
             }
         }
         for (key, record) in deletions {
