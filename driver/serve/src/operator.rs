@@ -189,7 +189,8 @@ impl Authority {
 
     /// Stores the changes of a reload, and those whose write has failed.
     async fn keep_storing(self: &Arc<Self>) {
-        let (mut standings, mut faults) = (self.standing.subscribe(), self.storage_fault.subscribe());
+        let (mut standings, mut faults) =
+            (self.standing.subscribe(), self.storage_fault.subscribe());
         loop {
             let is_due_again = async {
                 faults.wait_for(Option::is_some).await.map(drop).ok();

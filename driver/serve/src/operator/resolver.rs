@@ -203,7 +203,11 @@ impl Desk<'_> {
             Err(why) => {
                 let name = Account::subject_of(jwt).map_or("n/a".into(), |key| key.to_string());
                 let (account, outcome) = (Some(name), Err(why.into()));
-                return Response::Verdict(Verdict { account, failure: "jwt validation failed", outcome });
+                return Response::Verdict(Verdict {
+                    account,
+                    failure: "jwt validation failed",
+                    outcome,
+                });
             }
         };
         let (key, name) = (account.key(), account.key().to_string());
@@ -212,13 +216,21 @@ impl Desk<'_> {
             _ => self.books.push(account, jwt, stamp),
         };
         let outcome = outcome.map(|message| (message.into(), vec![key]));
-        Response::Verdict(Verdict { account: Some(name), failure: "jwt update resulted in error", outcome })
+        Response::Verdict(Verdict {
+            account: Some(name),
+            failure: "jwt update resulted in error",
+            outcome,
+        })
     }
 
     fn delete(&mut self, request: &str, stamp: Time) -> Response {
         let deleted = self.books.delete(request, stamp);
         let outcome = deleted.map(|keys| (format!("deleted {} accounts", keys.len()), keys));
-        Response::Verdict(Verdict { account: None, failure: "delete accounts request failed", outcome })
+        Response::Verdict(Verdict {
+            account: None,
+            failure: "delete accounts request failed",
+            outcome,
+        })
     }
 
     fn line_of(&self, change: &Change) -> Option<String> {

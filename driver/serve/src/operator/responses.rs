@@ -44,10 +44,15 @@ impl Response {
 impl Verdict {
     /// Logs the outcome, and returns the payload. Upstream: `respondToUpdate`.
     fn report(self, shared: &Shared, faults: &Faults) -> String {
-        let about = self.account.as_ref().map(|name| format!("account {name}: ")).unwrap_or_default();
-        let outcome = self.outcome.and_then(|(message, keys)| match keys.iter().find_map(|key| faults.get(key)) {
-            Some(why) => Err(format!("the change applies, but a restart would undo it: {why}").into()),
-            None => Ok(message),
+        let about =
+            self.account.as_ref().map(|name| format!("account {name}: ")).unwrap_or_default();
+        let outcome = self.outcome.and_then(|(message, keys)| {
+            match keys.iter().find_map(|key| faults.get(key)) {
+                Some(why) => {
+                    Err(format!("the change applies, but a restart would undo it: {why}").into())
+                }
+                None => Ok(message),
+            }
         });
         let (key, mut fields) = match outcome {
             Ok(message) => {

@@ -80,7 +80,8 @@ impl Unsaved {
             }
             Ok(()) => {}
             Err(why) => {
-                let fault = format!("{why}: make the directory writable, or free space on its disk");
+                let fault =
+                    format!("{why}: make the directory writable, or free space on its disk");
                 self.faults.insert(*key, fault);
             }
         }

@@ -38,7 +38,8 @@ mod tests {
     #[tokio::test]
     async fn no_write_begins_or_waits_while_another_stalls() {
         let (short, long) = (Duration::from_millis(1), Duration::from_hours(1));
-        let (mut writer, (release, disk), (log, written)) = (Writer::default(), channel(), channel());
+        let (mut writer, (release, disk), (log, written)) =
+            (Writer::default(), channel(), channel());
         let write = |number: u8| {
             let log = log.clone();
             move || log.send(number).unwrap()

@@ -77,7 +77,10 @@ impl<'a> Loader<'a> {
             mode: mode.clone(),
             registry: Arc::new(Registry::new(mode.trust.clone())),
             changed: Vec::new(),
-            unsaved: previous.filter(|_| mode.full.is_some()).map(|books| books.unsaved.clone()).unwrap_or_default(),
+            unsaved: previous
+                .filter(|_| mode.full.is_some())
+                .map(|books| books.unsaved.clone())
+                .unwrap_or_default(),
             lost: BTreeSet::new(),
             withdrawn: BTreeMap::new(),
             preloaded: BTreeMap::new(),
