@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use crate::accounts::Space;
 use crate::protocol::Message;
+use crate::subjects::ACK;
 
 /// The subject that selects a message's receivers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +84,9 @@ impl<'a> Envelope<'a> {
 
     /// The same message in another account. A delivery still shows its stored subject.
     pub(crate) fn moved(&self, space: Space, to: RoutingSubject<'a>) -> Self {
-        let shown = if self.is_delivery() { self.shown } else { ShownSubject(to.0) };
+        // That may equal the subject to which it is sent.
+        let is_stored = self.is_delivery() || self.reply.starts_with(ACK);
+        let shown = if is_stored { self.shown } else { ShownSubject(to.0) };
         Self { space, to, shown, ..*self }
     }
 

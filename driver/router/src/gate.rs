@@ -181,7 +181,7 @@ impl<'a> Gate<'a> {
         let mut entered = *message;
         let (to, way) = match receiver {
             Receiver::Import(bridge, to) => (to, Way::Import(bridge)),
-            Receiver::Requester(request) => (request.reply(), Way::Response(&request.passage)),
+            Receiver::Requester(request) => (request.reply(), Way::Response(request)),
             Receiver::OperatorApi(_) => {
                 entered.envelope.space = space;
                 entered.envelope.audience = Audience::Nodes;
@@ -202,6 +202,8 @@ impl<'a> Gate<'a> {
         if let Way::Response(_) = way {
             entered.is_on_behalf = true;
             entered.requester = None;
+            // Only this server knows the way back, so no other has a copy.
+            entered.provenance.is_confined = false;
         }
         // The other server has served only the receivers in the account of the response.
         if let Origin::Route(..) = message.origin {

@@ -176,14 +176,15 @@ impl Holds {
         messages
     }
 
-    /// Drops the messages whose rights have ended.
-    pub(crate) fn discard(&mut self, has_ended: impl Fn(&Held) -> bool) {
+    /// Takes the messages whose rights have ended.
+    pub(crate) fn take_ended(&mut self, has_ended: impl Fn(&Held) -> bool) -> Vec<Held> {
         let of_holds = self.all.values_mut().map(|hold| &mut hold.messages);
+        let mut ended = Vec::new();
         for messages in of_holds.chain(self.undecided.values_mut()) {
-            for message in messages.extract_if(.., |message| has_ended(message)) {
-                self.bytes -= message.bytes();
-            }
+            ended.extend(messages.extract_if(.., |message| has_ended(message)));
         }
+        self.bytes -= bytes_of(&ended);
         self.undecided.retain(|_, messages| !messages.is_empty());
+        ended
     }
 }

@@ -8,7 +8,7 @@ use jetwake::sorted::SortedMap;
 use jetwake::subject::{collide, is_subset, matches};
 
 use crate::accounts::{Accounts, Space};
-use crate::envelope::RoutingSubject;
+use crate::envelope::{Envelope, RoutingSubject};
 use crate::mappings::Mappings;
 use crate::sharing::{Grant, Sharing, SharingKind};
 use crate::{ResponseType, Rules, User};
@@ -51,14 +51,36 @@ impl Bridge {
 pub(crate) struct Passage {
     bridge: Bridge,
     subject: Bytes,
+    /// The account and the subject with which the message was published, if it has crossed other imports before.
+    start: Option<(Space, Bytes)>,
 }
 
 impl Passage {
     pub(crate) fn new(bridge: &Bridge, subject: RoutingSubject<'_>) -> Self {
-        Self { bridge: bridge.clone(), subject: Bytes::copy_from_slice(&subject) }
+        Self { bridge: bridge.clone(), subject: Bytes::copy_from_slice(&subject), start: None }
     }
 
-    /// The subject in the account where the message was published.
+    /// The same passage, of a message that was published in an earlier account.
+    pub(crate) fn after(self, published: &Envelope<'_>) -> Self {
+        Self { start: Some((published.space, Bytes::copy_from_slice(&published.to))), ..self }
+    }
+
+    /// The account of the message's sender.
+    pub(crate) fn published_space(&self) -> Space {
+        self.start.as_ref().map_or(self.bridge.ends().0, |(space, _)| *space)
+    }
+
+    /// The subject that the sender's permissions have allowed.
+    pub(crate) fn published_subject(&self) -> &Bytes {
+        self.start.as_ref().map_or(&self.subject, |(_, subject)| subject)
+    }
+
+    /// The memory of its subjects.
+    pub(crate) fn bytes(&self) -> usize {
+        self.subject.len() + self.start.as_ref().map_or(0, |(_, subject)| subject.len())
+    }
+
+    /// The subject in the account that the message leaves.
     pub(crate) const fn subject(&self) -> &Bytes {
         &self.subject
     }
@@ -166,7 +188,7 @@ impl Imports {
     }
 
     /// Whether an import still leads a passage's subject to the same place, with as many responses.
-    pub(crate) fn still_allow(&self, Passage { bridge: old, subject }: &Passage) -> bool {
+    pub(crate) fn still_allow(&self, Passage { bridge: old, subject, .. }: &Passage) -> bool {
         let subject = RoutingSubject(subject);
         let candidates = match old.grant.kind {
             SharingKind::Stream => self.streams(old.importer).to_vec(),

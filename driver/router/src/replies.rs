@@ -78,7 +78,7 @@ impl OpenRequest {
 
     fn bytes(&self) -> usize {
         let further = if self.terms.is_pull { PULL_BYTES } else { 0 };
-        REQUEST_BYTES + self.reply.len() + self.passage.subject().len() + further
+        REQUEST_BYTES + self.reply.len() + self.passage.bytes() + further
     }
 
     /// The inbox of a pull, and the part of its subject that names the consumer.

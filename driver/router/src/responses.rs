@@ -6,6 +6,7 @@ use jetwake::Time;
 use jetwake::sorted::SortedMap;
 
 use crate::policy::Policy;
+use crate::subjects::without_gateway;
 
 /// The memory of an entry, besides its subjects.
 const ENTRY_BYTES: usize = 96;
@@ -31,7 +32,7 @@ impl Responses {
     #[inline]
     pub(crate) fn allow(&mut self, policy: &Policy, now: Time, reply: &[u8]) {
         let Some((uses @ 1.., time)) = policy.user.permissions.responses else { return };
-        if reply.is_empty() || policy.allows_publish(reply) {
+        if reply.is_empty() || policy.allows_publish(without_gateway(reply)) {
             return;
         }
         self.prune(now);

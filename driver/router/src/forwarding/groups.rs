@@ -6,7 +6,7 @@
 use super::{Forwarding, Transit, weight_of};
 use crate::ConnectionId;
 use crate::envelope::Audience;
-use crate::frame::Order;
+use crate::frame::{Leg, Order};
 use crate::gate::{Cleared, Origin, Pass, Receiver};
 use crate::leaves::{Side, words};
 
@@ -179,6 +179,7 @@ impl Forwarding<'_> {
         };
         let drawback = match receiver {
             Receiver::Subscription(id) => of_connection(self.table.subscriptions[id].connection),
+            Receiver::Leaf(id) if self.has_had_plain_copy(id, message) => return None,
             Receiver::Leaf(id) => of_connection(id),
             Receiver::Route(id) | Receiver::SpokesOfRoute(id, _) => {
                 self.drawback_of_route(entry, id, message)?
@@ -186,6 +187,15 @@ impl Forwarding<'_> {
             _ => 0,
         };
         Some(Candidate { entry, pass, drawback })
+    }
+
+    /// A leaf gives each copy to its plain subscribers too, so it must not get a returned message again.
+    fn has_had_plain_copy(&self, leaf: ConnectionId, message: &Cleared<'_>) -> bool {
+        let envelope = message.envelope();
+        matches!(message.origin().leg(), Some(Leg::Back | Leg::Again))
+            && self.table.any(envelope.space, envelope.to, |entry| {
+                entry.key.queue.is_empty() && entry.local_leaves().any(|id| id == leaf)
+            })
     }
 
     /// Returns `None` for a route that has returned the message too often.

@@ -12,6 +12,7 @@ use crate::envelope::{Audience, Envelope, RoutingSubject};
 use crate::frame::{Leg, Order};
 use crate::imports::{Bridge, Passage};
 use crate::leaves::{ClusterId, words};
+use crate::replies::OpenRequest;
 use crate::subjects::without_gateway;
 
 /// The neighbour from which the router has a message.
@@ -108,14 +109,14 @@ pub(super) struct Step<'a> {
 pub(super) enum Way<'a> {
     Import(&'a Bridge),
     /// Back along the passage of a request.
-    Response(&'a Passage),
+    Response(&'a OpenRequest),
 }
 
 impl Step<'_> {
     pub(super) fn passage(&self) -> Passage {
         match self.way {
             Way::Import(bridge) => Passage::new(bridge, self.from.envelope.to),
-            Way::Response(passage) => passage.clone(),
+            Way::Response(request) => request.passage.clone(),
         }
     }
 }
@@ -229,7 +230,11 @@ impl<'a> Cleared<'a> {
 
     /// The import that has let the message enter its account, if it comes from another.
     pub(crate) fn passage(&self) -> Option<Passage> {
-        self.step.as_ref().map(Step::passage)
+        let passage = self.step.as_ref()?.passage();
+        Some(match self.steps().skip(1).last() {
+            Some(first) => passage.after(&first.from.envelope),
+            None => passage,
+        })
     }
 
     /// The account in which a request that has crossed was published, and whether its first import shares the

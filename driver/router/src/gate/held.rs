@@ -8,13 +8,14 @@ use bytes::Bytes;
 use jetwake::event::ClientMessage;
 use jetwake::subject::needs_operator;
 
-use super::{Cleared, Gate, Origin, denied_dead_letter};
+use super::{Cleared, Gate, Origin, Way, denied_dead_letter};
 use crate::accounts::Space;
 use crate::connection::ConnectionKey;
 use crate::envelope::{Audience, Envelope, OwnedEnvelope};
 use crate::imports::Passage;
 use crate::policy::Policy;
 use crate::protocol::Message;
+use crate::replies::OpenRequest;
 use crate::subjects::RESTORE;
 
 /// The memory of a held message beyond its contents.
@@ -28,6 +29,8 @@ pub(crate) struct Held {
     publisher: Option<Publisher>,
     /// The imports that it has crossed.
     passages: Vec<Passage>,
+    /// The sender and the subject of the request to which it responds through an import.
+    request: Option<(ConnectionKey, Bytes)>,
 }
 
 /// The local connection that has sent a message.
@@ -67,6 +70,7 @@ impl Held {
             is_from_leaf: false,
             publisher: None,
             passages: Vec::new(),
+            request: None,
         }
     }
 
@@ -76,6 +80,11 @@ impl Held {
 
     pub(crate) fn publisher(&self) -> Option<ConnectionKey> {
         self.publisher.as_ref().map(|publisher| publisher.key)
+    }
+
+    /// The subject of this connection's request, if the message responds to one through an import.
+    pub(crate) fn request_of(&self, connection: ConnectionKey) -> Option<&[u8]> {
+        self.request.as_ref().filter(|(key, _)| *key == connection).map(|(_, subject)| &subject[..])
     }
 
     /// The subject to which its sender has published it.
@@ -111,6 +120,12 @@ impl Cleared<'_> {
             is_from_leaf: self.provenance.is_from_leaf,
             publisher: None,
             passages: Vec::new(),
+            request: self.step.and_then(|step| match step.way {
+                Way::Response(OpenRequest { terms, passage, .. }) => {
+                    Some((terms.sender?, passage.published_subject().clone()))
+                }
+                Way::Import(_) => None,
+            }),
         }
     }
 }

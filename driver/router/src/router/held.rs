@@ -2,6 +2,8 @@
 //!
 //! Invariant: none of them outlasts a right on which it depends.
 
+use std::mem::take;
+
 use bytes::Bytes;
 use jetwake::event::ClientEvent;
 
@@ -63,6 +65,11 @@ impl Router {
             Ok(_) => Obstacle::NoWay,
             Err(obstacle) => obstacle,
         };
+        self.stop(held, obstacle);
+    }
+
+    /// Tells the sender of a held message why that does not go on, or keeps it until that is decided.
+    fn stop(&mut self, held: Held, obstacle: Obstacle) {
         let envelope = held.envelope();
         let sender = held.publisher().filter(|key| self.connections.open_by_key(*key).is_some());
         match (obstacle, sender) {
@@ -132,14 +139,47 @@ impl Router {
         if client.has_imported {
             let has_ended = |request: &&OpenRequest| {
                 request.terms.sender == Some(key)
-                    && !(is_open && client.may_publish(request.passage.subject()))
+                    && !(is_open && client.may_publish(request.passage.published_subject()))
             };
-            let ended = self.replies.of_account(space).filter(has_ended).cloned().collect();
+            let ended = self.replies.all().filter(has_ended).cloned().collect();
             self.end_requests(ended);
         }
         if !is_open && self.has_held_messages() {
-            self.holds.discard(|message| message.publisher() == Some(key));
+            self.holds.take_ended(|message| message.publisher() == Some(key));
             self.resume_after_discard();
+        }
+    }
+
+    /// Drops the held messages that a client's new user may not send. The client may have left by their release.
+    pub(super) fn end_denied_messages(&mut self, id: ConnectionId) {
+        if !self.has_held_messages() {
+            return;
+        }
+        let (sender, mut holds) = (Some(self.connections.key(id)), take(&mut self.holds));
+        let denied = holds.take_ended(|held| {
+            held.publisher() == sender
+                && self.gate().clear_held(held).is_err_and(|why| why == Obstacle::Denied)
+        });
+        self.holds = holds;
+        for held in denied {
+            self.stop(held, Obstacle::Denied);
+        }
+        self.resume_after_discard();
+    }
+
+    /// Drops the withheld messages that a client with other permissions to publish may no longer have asked for.
+    pub(super) fn end_withheld_responses(&mut self, id: ConnectionId) {
+        let key = self.connections.key(id);
+        for (target, held) in self.connections[id].withheld.take() {
+            let client = self.connections.client(id);
+            let has_ended = match held.request_of(key) {
+                Some(subject) => !client.may_publish(subject),
+                // A delivery does not say which pull has asked for it.
+                None => client.puller.is_some() && held.envelope().is_delivery(),
+            };
+            if !has_ended {
+                self.connections[id].withheld.push(target, held);
+            }
         }
     }
 
@@ -147,11 +187,12 @@ impl Router {
     /// rights.
     pub(super) fn end_rights_of_departed(&mut self, is_changed: impl Fn(Space) -> bool) {
         let has_left = |key: ConnectionKey| self.connections.open_by_key(key).is_none();
-        self.holds.discard(|message| {
+        self.holds.take_ended(|message| {
             message.publisher().is_some_and(has_left) && is_changed(message.published_space())
         });
         let has_ended = |request: &&OpenRequest| {
-            request.terms.sender.is_some_and(has_left) && is_changed(request.terms.requester)
+            request.terms.sender.is_some_and(has_left)
+                && is_changed(request.passage.published_space())
         };
         let ended = self.replies.all().filter(has_ended).cloned().collect();
         self.end_requests(ended);

@@ -101,14 +101,13 @@ impl Router {
         let old = replace(&mut client.policy, Some(Arc::clone(&policy)));
         client.space = space;
         client.complete_login();
-        // A delivery does not say which pull has asked for it.
-        let drops_deliveries =
-            may_publish_otherwise && (client.puller.is_some() || client.has_imported);
         if has_changed {
             client.responses = Responses::default();
+            self.end_denied_messages(id);
         }
         self.end_denied_subscriptions(id);
         if may_publish_otherwise {
+            self.end_withheld_responses(id);
             self.end_old_rights(id);
         }
         let client = self.connections.client(id);
@@ -127,9 +126,7 @@ impl Router {
             self.connections.write_ok(id);
         }
         for (target, message) in self.connections[id].withheld.take() {
-            if !(drops_deliveries && message.envelope().is_delivery()) {
-                self.forwarding().release(id, &target, &message);
-            }
+            self.forwarding().release(id, &target, &message);
         }
         let undecided = self.holds.take_undecided(self.connections.key(id));
         self.release(undecided);
