@@ -165,11 +165,6 @@ impl Account {
         self.subjects.is_some() || self.callout.is_some()
     }
 
-    /// The `iat` of its JWT, in seconds.
-    pub const fn issued_at(&self) -> i64 {
-        self.issued_at
-    }
-
     /// Maximum subscriptions of each connection, if there is a limit.
     pub fn max_subscriptions(&self) -> Option<usize> {
         Some(self.limits.subscriptions).filter(|most| *most < usize::MAX)

@@ -1,5 +1,7 @@
 //! An operator's JWT. Upstream: `operator_claims.go`, and `jwt.go`.
 
+use std::time::Duration;
+
 use jetwake::Time;
 use jetwake_router::NATS_VERSION;
 
@@ -76,6 +78,15 @@ impl Operator {
         Err(Refusal::new(format!(
             "the JWT of the operator {key} {violation}: put a renewed one into the configuration"
         )))
+    }
+
+    /// A warning, if it is valid and expires within this time.
+    pub(crate) fn expiring(&self, now: Time, notice: Duration) -> Option<String> {
+        let is_due = self.validity.includes(now) && !self.validity.includes(now + notice);
+        let (key, date) = (self.key, self.validity.expiry());
+        is_due.then(|| {
+            format!("the JWT of the operator {key} expires at {date}, which closes all of its clients: put a renewed one into the configuration, and reload")
+        })
     }
 
     /// Whether any key signs in its name.

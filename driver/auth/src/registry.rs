@@ -7,6 +7,7 @@ mod changes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use jetwake::Time;
 use jetwake_router::AccountSubjects;
@@ -97,6 +98,19 @@ impl Registry {
     /// The cause for each operator that is not valid at this time.
     pub fn operator_faults(&self, now: Time) -> impl Iterator<Item = Refusal> {
         self.trust.operators.iter().filter_map(move |operator| operator.check_time(now).err())
+    }
+
+    /// A warning for each valid operator that expires within this time.
+    pub fn operators_expiring(&self, now: Time, notice: Duration) -> impl Iterator<Item = String> {
+        self.trust.operators.iter().filter_map(move |operator| operator.expiring(now, notice))
+    }
+
+    /// Checks that an account's JWT has an allowed algorithm.
+    ///
+    /// # Errors
+    /// It has another.
+    pub fn check_algorithm(&self, account: &Account) -> Result<(), Refusal> {
+        self.trust.algorithms.check(account.algorithm)
     }
 
     fn open_to_users(&self, now: Time, key: PublicKey) -> Result<(&Account, bool), Dismissal> {

@@ -16,6 +16,10 @@ pub(crate) struct Validity {
     expires: i64,
 }
 
+fn date(seconds: i64) -> Timestamp {
+    Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX)
+}
+
 impl Validity {
     pub(crate) fn read(claims: Fields<'_>) -> Result<Self, Refusal> {
         Ok(Self { not_before: claims.integer("nbf")?, expires: claims.integer("exp")? })
@@ -37,11 +41,14 @@ impl Validity {
 
     /// The limit that excludes a time, in words, if the period does not [include](Self::includes) it.
     pub(crate) fn violation(self, now: Time) -> Option<String> {
-        let date = |seconds| Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX);
         if !self.has_begun(now) {
             return Some(format!("is not valid before {}", date(self.not_before)));
         }
-        (!self.includes(now)).then(|| format!("has expired at {}", date(self.expires.max(0))))
+        (!self.includes(now)).then(|| format!("has expired at {}", self.expiry()))
+    }
+
+    pub(crate) fn expiry(self) -> Timestamp {
+        date(self.expires.max(0))
     }
 
     /// The next time at which [`includes`](Self::includes) may change.

@@ -319,6 +319,22 @@ impl Gate {
         self.of(evidence).tls.as_ref()?.rejects(proof)
     }
 
+    /// The same once the connection has named its credentials.
+    pub(crate) fn rejects_login(
+        &self,
+        evidence: &Evidence,
+        connect: &Connect,
+    ) -> Option<&'static str> {
+        let own = self.of(evidence);
+        let is_guest = own.no_auth_user.is_some() && own.is_anonymous(connect);
+        self.rejects(evidence).or_else(|| match (&evidence.party, &evidence.upgraded) {
+            (Party::Leaf, Some(_)) if is_guest => {
+                self.leaves.rejects_guest_over_websocket(evidence.proof.as_ref())
+            }
+            _ => None,
+        })
+    }
+
     /// Logs the certificates that expire soon: now, after each reload, and daily.
     pub(crate) async fn watch_expiry(mut gates: watch::Receiver<Arc<Self>>) {
         loop {

@@ -28,6 +28,7 @@ pub(crate) use self::roster::Roster;
 use self::rounds::Rounds;
 use self::unsaved::{Faults, Unsaved};
 use self::writer::Writer;
+use crate::LOG;
 use crate::config::Config;
 use crate::config::operator::{OperatorMode, RESOLVER};
 use crate::error::ServeError;
@@ -39,6 +40,8 @@ const MAX_SLEEP: Duration = Duration::from_secs(10);
 const MAX_NODE_DELAY: Duration = Duration::from_millis(700);
 /// The time between two attempts to store the changes that the resolver's directory lacks.
 const STORE_AGAIN: Duration = Duration::from_secs(1);
+/// The time before an operator's expiry from which the log warns of it.
+const EXPIRY_NOTICE: Duration = Duration::from_hours(30 * 24);
 /// The time after which the write of one account counts as failed.
 const MAX_WRITE: Duration = Duration::from_secs(5);
 
@@ -56,6 +59,12 @@ async fn tell_time(shared: &Shared) {
     loop {
         shared.route(|router| router.set_wall_time(shared.now(), wall_clock()));
         tokio::time::sleep(MAX_SLEEP).await;
+    }
+}
+
+fn warn_of_expiry(registry: &Registry) {
+    for warning in registry.operators_expiring(wall_clock(), EXPIRY_NOTICE) {
+        tracing::warn!(target: LOG, "{warning}");
     }
 }
 
@@ -115,9 +124,16 @@ impl Authority {
         self.office.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The reason why the health check fails, if the resolver has one.
+    /// The reason why the health check fails: no operator is valid, or the directory lacks a change.
     pub(crate) fn health_problem(&self) -> Option<String> {
-        self.storage_fault.borrow().as_ref().map(|fault| format!("{RESOLVER}: {fault}"))
+        let standing = self.standing();
+        let faults = Vec::from_iter(standing.registry.operator_faults(wall_clock()));
+        match faults.first() {
+            Some(fault) if faults.len() == standing.mode.trust.operators.len() => {
+                Some(format!("{fault}, and reload"))
+            }
+            _ => self.storage_fault.borrow().as_ref().map(|fault| format!("{RESOLVER}: {fault}")),
+        }
     }
 
     /// Tells the health check whether the directory lacks a change. The caller holds the office.
@@ -148,8 +164,16 @@ impl Authority {
             resolver::run(&shared, &self),
             self.follow_changes(&shared),
             self.keep_storing(),
+            self.repeat_warnings(),
             tell_time(&shared)
         );
+    }
+
+    async fn repeat_warnings(&self) {
+        loop {
+            tokio::time::sleep(Duration::from_hours(24)).await;
+            warn_of_expiry(&self.standing().registry);
+        }
     }
 
     /// Works with the books on another thread. Returns `None` if the server stops.

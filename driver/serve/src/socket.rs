@@ -79,7 +79,7 @@ impl Registered {
         let Login { mut connect, nonce, was_admitted } = login;
         let (gate, none) = (self.shared.gate(), Evidence::default());
         let evidence = evidence.unwrap_or(&none);
-        if let Some(reason) = gate.rejects(evidence) {
+        if let Some(reason) = gate.rejects_login(evidence, &connect) {
             return self.close(reason);
         }
         if let Party::Hub(hub) = &evidence.party {

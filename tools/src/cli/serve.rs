@@ -311,12 +311,13 @@ impl ServeArguments {
             running::send_signal(signal, self.as_nats_server)?;
         } else if self.test {
             let config = self.load()?;
-            config.check()?;
             let lines = tracing_subscriber::fmt()
                 .with_writer(std::io::stderr)
                 .with_ansi(false)
                 .with_target(false);
-            tracing::subscriber::with_default(lines.without_time().finish(), || config.log_notes());
+            tracing::subscriber::with_default(lines.without_time().finish(), || {
+                config.check().map(|()| config.log_notes())
+            })?;
             println!("the configuration is valid");
         }
         Ok(self.version || self.signal.is_some() || self.test)

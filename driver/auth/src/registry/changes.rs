@@ -70,6 +70,13 @@ fn credible(issued_at: i64, stamp: Time) -> i64 {
     if issued_at <= unix_seconds(stamp + MAX_SKEW) { issued_at } else { unix_seconds(stamp) }
 }
 
+impl Account {
+    /// The `iat` in seconds with which its JWT counts, if that has reached a server at this time.
+    pub fn issued_as_of(&self, stamp: Time) -> i64 {
+        credible(self.issued_at, stamp)
+    }
+}
+
 impl Entry {
     fn rank(&self) -> Rank {
         Rank::of(&self.account, self.stamp)

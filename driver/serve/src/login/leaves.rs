@@ -21,6 +21,8 @@ pub(crate) struct LeafGates {
     pub(super) has_own_logins: bool,
     /// Whether a leaf over WebSocket would need no credentials, were it not for `verify` of the leaves' port.
     needs_issuer: bool,
+    /// Whether the leaves' port admits no leaf without a certificate.
+    port_verifies: bool,
 }
 
 impl LeafGates {
@@ -45,8 +47,8 @@ impl LeafGates {
             gate.map(Box::new).map_err(|why| config.refuse(LEAFNODES, why.to_string()))
         };
         let view = config.for_websocket_leaves();
-        let needs_issuer = view.as_ref().is_some_and(Config::is_open)
-            && config.for_leaves().is_some_and(|standard| standard.requires_certificates());
+        let port_verifies = config.for_leaves().is_some_and(|port| port.requires_certificates());
+        let needs_issuer = port_verifies && view.as_ref().is_some_and(Config::is_open);
         let mut websocket = view.map(|view| gate(view, ConnectionType::WebSocketLeaf));
         if let Some(Ok(gate)) = &mut websocket {
             gate.tls = websocket_tls;
@@ -60,6 +62,7 @@ impl LeafGates {
             websocket: websocket.map(|gate| gate.map_err(|why| why.to_string())),
             has_own_logins,
             needs_issuer,
+            port_verifies,
         })
     }
 
@@ -69,6 +72,14 @@ impl LeafGates {
             return Some(OUTDATED);
         }
         self.standard.as_ref()?.tls.as_ref()?.rejects_foreign(proof, self.needs_issuer)
+    }
+
+    /// The same for one that becomes the `no_auth_user`. At the leaves' port, a certificate would be its only proof.
+    pub(super) fn rejects_guest_over_websocket(
+        &self,
+        proof: Option<&Proof>,
+    ) -> Option<&'static str> {
+        self.standard.as_ref()?.tls.as_ref()?.rejects_foreign(proof, self.port_verifies)
     }
 
     /// The reason why no leaf may come through the listener for WebSocket, if any.

@@ -126,6 +126,9 @@ impl Books {
         {
             self.commit(change, jwt)?;
         }
+        if self.full().is_some() && self.registry.has_jwt(key, jwt) && self.jwt(key).is_none() {
+            self.lost.insert(key);
+        }
         self.restore(key, jwt);
         Ok(if self.registry.is_deleted(key) {
             "jwt update skipped: the account is deleted, and only a changed JWT restores it"

@@ -12,8 +12,8 @@ use tungstenite::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use super::cookies;
 use crate::config::websocket::WebSocket;
 
-/// Maximum bytes of a request, with its cookies.
-const MAX_REQUEST: usize = 32 * 1024;
+/// Maximum bytes of a request, whose cookies may hold a login of 64 KiB.
+const MAX_REQUEST: usize = 96 * 1024;
 /// The headers that belong to the handshake, beside `Sec-WebSocket-*`.
 const RESERVED: [&str; 5] = ["host", "content-length", "connection", "upgrade", "nats-no-masking"];
 

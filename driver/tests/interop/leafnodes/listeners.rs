@@ -144,6 +144,15 @@ const CERTIFICATES: &[(Keys, &[Row])] = &[
         Keys(&[], "tls { <files_with_foreign_issuer>, verify: true }", VERIFY),
         &[leaks(FOREIGN, &[Client, WebClient], &[WebLeaf])],
     ),
+    (
+        Keys(&[GUEST], OPTIONAL, VERIFY),
+        &[
+            leaks(NOTHING, &[Client, WebClient], &[WebLeaf]),
+            admits(APP, &[Client, WebClient, WebLeaf]),
+            admits(EDGE, ALL),
+        ],
+    ),
+    (Keys(&[USERS], "no_auth_user: app", VERIFY), &[leaks(NOTHING, &[WebClient], &[WebLeaf])]),
     // A proxy in front of the port for WebSocket cannot pass a certificate on.
     (Keys(&[USERS], "", VERIFY), &[admits(APP, &[Client, WebClient, WebLeaf])]),
     (

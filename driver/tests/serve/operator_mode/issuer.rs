@@ -88,9 +88,18 @@ impl Operator {
 
     /// A configuration with this resolver, which preloads the system account and these JWTs.
     pub(super) fn conf(&self, resolver: &str, preload: &[(&KeyPair, &str)]) -> String {
+        self.conf_with(resolver, preload, &json!({}))
+    }
+
+    /// The same with these changes to the operator's claims.
+    pub(super) fn conf_with(
+        &self,
+        resolver: &str,
+        preload: &[(&KeyPair, &str)],
+        changes: &Value,
+    ) -> String {
         let nats = json!({ "type": "operator", "system_account": self.system.public_key() });
-        let own =
-            sign(&self.key, json!({ "sub": self.key.public_key(), "nats": nats }), &json!({}));
+        let own = sign(&self.key, json!({ "sub": self.key.public_key(), "nats": nats }), changes);
         let system = self.account(&self.system, &json!({ "iat": 1 }));
         let all = [&[(&self.system, &*system)], preload].concat();
         let lines: String =

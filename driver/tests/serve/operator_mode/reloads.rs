@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::issuer::{Operator, User, now, sign};
 use super::{ACCOUNT_ENDED, REVOKED, full};
-use crate::support::{assert_contains, eventually};
+use crate::support::{Run, assert_contains, eventually, jetwake, utf8};
 use crate::{REFUSED, Raw, Servers};
 
 const RELOADED: &str = "Reloaded server";
@@ -173,6 +173,62 @@ async fn no_older_jwt_in_the_configuration_replaces_a_damaged_file_at_a_start() 
     assert_contains(shop.servers.log(0), "issue its JWT again");
     shop.start(&shop.jwt(now(), false)).await;
     assert!(shop.admits().await);
+}
+
+#[tokio::test]
+async fn a_jwt_from_a_clock_that_is_ahead_does_not_block_a_revocation_in_the_configuration() {
+    for is_full in [false, true] {
+        let mut shop = Shop::new(is_full);
+        shop.start(&shop.jwt(now() + 3600, false)).await;
+        assert!(shop.admits().await);
+        shop.reload(&shop.jwt(now(), true)).await;
+        assert!(!shop.admits().await);
+    }
+}
+
+#[tokio::test]
+async fn a_repeated_push_restores_a_file_that_has_changed_unnoticed() {
+    let (mut shop, start) = (Shop::new(true), now() - 100);
+    let (first, revoking) = (shop.jwt(start, false), shop.jwt(start + 1, true));
+    shop.start(&first).await;
+    shop.push(&revoking).await;
+    std::fs::write(shop.file("jwt"), &first).unwrap();
+    shop.push(&revoking).await;
+    shop.start(&first).await;
+    assert!(!shop.admits().await);
+}
+
+#[test]
+fn the_test_of_a_configuration_names_the_unusable_jwts_and_writes_nothing() {
+    let shop = Shop::new(true);
+    let other = Operator::new().account(&shop.account, &json!({}));
+    let test = |jwt: &str| {
+        shop.servers.configure(0, &shop.conf(jwt));
+        let ended = jetwake(&["serve", "-t", "-c", utf8(&shop.servers.file(0, "conf"))]).run();
+        ended.succeeds();
+        ended.stderr
+    };
+    assert_contains(test(&other), "the JWT is left out");
+    assert!(!test(&shop.jwt(1, false)).contains("JWT"));
+    assert!(!shop.servers.file(0, "jwt").exists());
+    std::fs::create_dir(shop.servers.file(0, "jwt")).unwrap();
+    std::fs::write(shop.file("jwt"), other).unwrap();
+    assert_contains(test(&shop.jwt(1, false)), utf8(&shop.file("jwt")));
+}
+
+#[tokio::test]
+async fn the_log_warns_before_the_operator_expires_and_the_health_check_fails_after_it() {
+    const WARNING: &str = "which closes all of its clients";
+    let mut shop = Shop::new(false);
+    let conf = |expires: u64| shop.operator.conf_with("MEMORY", &[], &json!({ "exp": expires }));
+    shop.servers.start(0, &conf(now() + 31 * 86_400), &[]).await;
+    assert!(!shop.servers.log(0).contains(WARNING));
+    shop.servers.reload(&conf(now() + 5), RELOADED).await;
+    assert_contains(shop.servers.log(0), WARNING);
+    let health = async || shop.servers.get(0, "/healthz").await;
+    eventually("the expiry", async || health().await.1.to_string().contains("has expired")).await;
+    shop.servers.reload(&conf(0), RELOADED).await;
+    eventually("health", async || health().await.0 == 200).await;
 }
 
 /// Whether a message of the exporter reaches the importer, which has subscribed to it.

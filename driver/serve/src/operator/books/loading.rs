@@ -16,6 +16,7 @@ use crate::LOG;
 use crate::config::operator::{OperatorMode, Preload, RESOLVER};
 use crate::error::ServeError;
 use crate::operator::directory::{Directory, Listing};
+use crate::operator::warn_of_expiry;
 use crate::shared::wall_clock;
 
 /// A file whose time is less than this after 1970 has lost its stamp, as in some container images.
@@ -33,14 +34,19 @@ fn warn_of(Preload { place, .. }: &Preload, why: &Refusal) {
     tracing::warn!(target: LOG, "{place}: the JWT is left out: {why}");
 }
 
+fn create_directory(mode: &OperatorMode) -> Result<(), ServeError> {
+    mode.full.iter().try_for_each(|full| Directory(full).create()).map_err(unusable)
+}
+
 impl Books {
-    /// Reads the directory, and changes nothing. An invalid JWT only keeps its own account out.
+    /// Logs what a start would, and changes nothing. An invalid JWT only keeps its own account out.
     pub(crate) fn check(mode: &OperatorMode) -> Result<(), ServeError> {
-        Loader::new(mode, None).read_directory()
+        Loader::new(mode, None).load().map(drop)
     }
 
     /// Reads the directory, and adds the preloaded JWTs that are newer than its own.
     pub(crate) fn open(mode: &OperatorMode) -> Result<Self, ServeError> {
+        create_directory(mode)?;
         let mut books = Loader::new(mode, None).load()?;
         for key in books.unsaved.keys() {
             if let Some(write) = books.plan_write(key) {
@@ -56,6 +62,7 @@ impl Books {
         if let Some(fault) = self.storage_fault().filter(|_| !self.unsaved.faults().is_empty()) {
             return Err(unusable(fault));
         }
+        create_directory(mode)?;
         let mut books = Loader::new(mode, Some(self)).load()?;
         books.changed.extend(self.registry.accounts().map(Account::key));
         Ok(books)
@@ -93,23 +100,31 @@ impl<'a> Loader<'a> {
     }
 
     fn load(mut self) -> Result<Books, ServeError> {
-        if let Some(full) = &self.mode.full {
-            Directory(full).create().map_err(unusable)?;
-        }
         let preloads = self.decode_preloads();
         self.inherit();
         self.read_directory()?;
         for (preload, account) in preloads {
             self.add_preload(preload, account).map_err(unusable)?;
         }
+        self.log_faults();
+        Ok(self.books)
+    }
+
+    fn log_faults(&self) {
+        let registry = &self.books.registry;
         if let Some(fault) = self.books.storage_fault() {
             tracing::warn!(target: LOG, "{RESOLVER}: {fault}");
         }
+        for account in registry.accounts() {
+            if let Err(why) = registry.check_algorithm(account) {
+                tracing::warn!(target: LOG, "account {} admits no client until its JWT is issued again: {why}", account.key());
+            }
+        }
         let system = self.mode.trust.system_account;
-        if let Some(key) = system.filter(|key| self.books.registry.account(*key).is_none()) {
+        if let Some(key) = system.filter(|key| registry.account(*key).is_none()) {
             tracing::warn!(target: LOG, "the system account {key} has no usable JWT here: add it to resolver_preload, or push it");
         }
-        Ok(self.books)
+        warn_of_expiry(registry);
     }
 
     fn decode_preloads(&mut self) -> Vec<(&'a Preload, Account)> {
@@ -140,7 +155,7 @@ impl<'a> Loader<'a> {
                 self.registry().apply(Change::Update(Arc::clone(account), stamp));
             } else {
                 self.books.withdrawn.insert(key, (Arc::clone(account), stamp));
-                self.note_unused(key, account.issued_at());
+                self.note_unused(key, account.issued_as_of(stamp));
             }
         }
     }
@@ -166,7 +181,7 @@ impl<'a> Loader<'a> {
             if self.books.registry.account(key).is_some() {
                 tracing::warn!(target: LOG, "account {key} keeps its present JWT: {why}");
             } else {
-                tracing::warn!(target: LOG, "account {key} is left out until its JWT is pushed again: {why}");
+                tracing::warn!(target: LOG, "account {key} is left out until its JWT is pushed again: {why}; to use its JWT in resolver_preload instead, remove that file and reload");
             }
         }
         Ok(())
@@ -213,11 +228,9 @@ impl<'a> Loader<'a> {
                 return Err("found the JWT of another account".into());
             }
         };
-        let issued_at = account.issued_at();
-        let source = if stamp < Time::ZERO + EARLIEST_STAMP {
-            Source::Undated
-        } else {
-            Source::Store(stamp)
+        let (source, issued_at) = match stamp < Time::ZERO + EARLIEST_STAMP {
+            true => (Source::Undated, account.issued_as_of(wall_clock())),
+            false => (Source::Store(stamp), account.issued_as_of(stamp.min(wall_clock()))),
         };
         let planned = self.books.registry.plan_update(wall_clock(), account, source);
         if let Some(change) = planned.inspect_err(|_| self.note_unused(key, issued_at))? {
@@ -239,9 +252,10 @@ impl<'a> Loader<'a> {
             warn_of(preload, &why);
             return Ok(());
         }
-        let present = registry.account(key).map(|present| present.issued_at());
+        let present = registry.account(key).zip(registry.stamp_of(key));
+        let present = present.map(|(present, stamp)| present.issued_as_of(stamp));
         let latest = present.or_else(|| self.unused.get(&key).copied());
-        let is_older = latest.is_some_and(|latest| account.issued_at() < latest);
+        let is_older = latest.is_some_and(|latest| account.issued_as_of(wall_clock()) < latest);
         let former = self.previous.and_then(|books| books.preloaded_jwt(key));
         // Whatever has replaced this JWT has come after it, even if their `iat` say otherwise.
         let is_replaced = present.is_some() && former == Some(jwt);
