@@ -16,6 +16,7 @@ use crate::leaves::Leaf;
 use crate::listener::Terms;
 use crate::policy::Policy;
 use crate::protocol::{Connect, Violation};
+use crate::pullers::Puller;
 use crate::responses::Responses;
 use crate::table::Key;
 
@@ -58,10 +59,8 @@ pub struct Client {
     pub(crate) has_published: bool,
     /// Whether a request of the client has crossed into another account.
     pub(crate) has_imported: bool,
-    /// The number that its [pulls](crate::pulls) have had since its rights last changed.
-    pub(crate) puller: Option<u64>,
-    /// Whether a pull of the client has gone over a leaf connection.
-    pub(crate) has_pulled_over_leaf: bool,
+    /// Present if it has pulled since its pulls were last revoked.
+    pub(crate) puller: Option<Box<Puller>>,
     pub(crate) subscriptions: BTreeMap<Bytes, usize>,
     pub(crate) responses: Responses,
     /// The memory of the subscriptions.
@@ -121,7 +120,6 @@ impl Client {
             has_published: false,
             has_imported: false,
             puller: None,
-            has_pulled_over_leaf: false,
             subscriptions: BTreeMap::new(),
             responses: Responses::default(),
             held: 0,
@@ -257,6 +255,7 @@ impl Client {
             connect,
             policy: self.policy.clone(),
             leaf: None,
+            puller: None,
             nonce,
             subscriptions,
             responses,

@@ -8,7 +8,7 @@ use jetwake::sorted::SortedMap;
 use jetwake::subject::{collide, is_subset, matches};
 
 use crate::accounts::{Accounts, Space};
-use crate::envelope::{Envelope, RoutingSubject};
+use crate::envelope::RoutingSubject;
 use crate::mappings::Mappings;
 use crate::sharing::{Grant, Sharing, SharingKind};
 use crate::{ResponseType, Rules, User};
@@ -51,8 +51,8 @@ impl Bridge {
 pub(crate) struct Passage {
     bridge: Bridge,
     subject: Bytes,
-    /// The account and the subject with which the message was published, if it has crossed other imports before.
-    start: Option<(Space, Bytes)>,
+    /// The subject with which the message was published, if it has crossed other imports before.
+    start: Option<Bytes>,
 }
 
 impl Passage {
@@ -61,23 +61,18 @@ impl Passage {
     }
 
     /// The same passage, of a message that was published in an earlier account.
-    pub(crate) fn after(self, published: &Envelope<'_>) -> Self {
-        Self { start: Some((published.space, Bytes::copy_from_slice(&published.to))), ..self }
-    }
-
-    /// The account of the message's sender.
-    pub(crate) fn published_space(&self) -> Space {
-        self.start.as_ref().map_or(self.bridge.ends().0, |(space, _)| *space)
+    pub(crate) fn after(self, published: RoutingSubject<'_>) -> Self {
+        Self { start: Some(Bytes::copy_from_slice(&published)), ..self }
     }
 
     /// The subject that the sender's permissions have allowed.
     pub(crate) fn published_subject(&self) -> &Bytes {
-        self.start.as_ref().map_or(&self.subject, |(_, subject)| subject)
+        self.start.as_ref().unwrap_or(&self.subject)
     }
 
     /// The memory of its subjects.
     pub(crate) fn bytes(&self) -> usize {
-        self.subject.len() + self.start.as_ref().map_or(0, |(_, subject)| subject.len())
+        self.subject.len() + self.start.as_ref().map_or(0, Bytes::len)
     }
 
     /// The subject in the account that the message leaves.
@@ -202,6 +197,17 @@ impl Imports {
                 && matches(new.grant.source().as_bytes(), &subject)
                 && new.rename(subject) == old.rename(subject)
         })
+    }
+
+    /// The subjects to which the exporter's mappings may lead a request's passage.
+    pub(crate) fn mapped(
+        &self,
+        Passage { bridge, subject, .. }: &Passage,
+        cluster: &str,
+    ) -> Vec<Vec<u8>> {
+        let possible =
+            |it: &Mappings| it.possible(&bridge.rename(RoutingSubject(subject)), cluster);
+        self.mappings(bridge.exporter).map(possible).unwrap_or_default()
     }
 
     /// The services of an exporter to which a user of an importer can publish directly, as the rules of a user there.

@@ -3,9 +3,6 @@
 //! A consumer with one replica cannot tell its successor who waits for it. So each router remembers where its
 //! clients await the messages of their pulls on other servers. The successor has every router end those pulls, and
 //! their clients pull again at once instead of waiting for a missed heartbeat.
-//!
-//! A pull must not outlast the right to make it. So it has its client's number in a header. When the client's
-//! rights change, every node ends the pulls with that number, and the client gets a new one.
 
 use std::time::Duration;
 
@@ -47,7 +44,7 @@ pub(crate) struct Pulls {
     /// By their subjects.
     all: SortedMap<Space, SortedMap<Box<[u8]>, OfConsumer>>,
     bytes: usize,
-    /// The revoked numbers, each with the time of that. A leader may still pass such a pull to its successor.
+    /// The revoked [numbers](crate::pullers), each with the time of that. A leader may still pass such a pull to its successor.
     revoked: SortedMap<u64, Time>,
     prune_at: Option<Time>,
 }

@@ -21,7 +21,7 @@ use crate::connection::ConnectionKey;
 use crate::envelope::RoutingSubject;
 use crate::imports::Passage;
 use crate::sharing::{Export, ResponseType};
-use crate::subjects::{ACK, SERVICE_REPLY};
+use crate::subjects::{SERVICE_REPLY, without_ack_numbers};
 use crate::table::Key;
 
 /// The memory of an open request beside its subjects, and the further memory of a pull.
@@ -29,8 +29,6 @@ const REQUEST_BYTES: usize = 256;
 const PULL_BYTES: usize = 192;
 /// The interval at which expired requests are removed.
 const SWEEP: Duration = Duration::from_secs(10);
-/// The numbers at the end of an ack subject.
-const ACK_NUMBERS: usize = 5;
 
 /// The terms on which a request gets responses.
 #[derive(Clone, Copy, Debug)]
@@ -84,10 +82,7 @@ impl OpenRequest {
     /// The inbox of a pull, and the part of its subject that names the consumer.
     fn pull_key(&self) -> (Bytes, Space, Bytes) {
         let subject = self.passage.subject();
-        let numbers = if subject.starts_with(ACK) { ACK_NUMBERS } else { 0 };
-        let consumer =
-            subject.rsplitn(numbers + 1, |byte| *byte == b'.').last().unwrap_or_default();
-        (self.reply.clone(), self.terms.responder, subject.slice_ref(consumer))
+        (self.reply.clone(), self.terms.responder, subject.slice_ref(without_ack_numbers(subject)))
     }
 }
 

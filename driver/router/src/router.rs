@@ -30,6 +30,7 @@ use jetwake::random::Random;
 use crate::account_limits::AccountLimits;
 use crate::accounts::Accounts;
 use crate::connections::Connections;
+use crate::departures::Departures;
 use crate::events::Events;
 use crate::forwarding::{Forwarding, Scratch};
 use crate::frame::Frame;
@@ -70,6 +71,7 @@ pub struct Router {
     replies: Replies,
     holds: Holds,
     pulls: Pulls,
+    departures: Departures,
     traces: Traces,
     tickets: Tickets,
     requests: Requests,
@@ -99,6 +101,7 @@ impl Router {
             replies: Replies::new(seed),
             holds: Holds::default(),
             pulls: Pulls::default(),
+            departures: Departures::default(),
             traces: Traces::default(),
             tickets: Tickets::new(seed),
             requests: Requests::default(),
@@ -315,6 +318,7 @@ impl Router {
             self.holds.deadline(),
             self.table.deadline(),
             self.pulls.deadline(),
+            self.departures.deadline(),
             self.replies.deadline(),
         ]
         .into_iter()
@@ -336,6 +340,8 @@ impl Router {
         }
         // A user that has just expired loses its held messages before any hold ends.
         self.sweep();
+        let expired = self.departures.take_expired(now);
+        self.end_departures(expired);
         while let Some(trace) = self.traces.next_overdue(now) {
             self.publish_trace(trace);
         }

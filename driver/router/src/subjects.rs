@@ -5,6 +5,8 @@ pub(crate) const API: &[u8] = b"$JS.API.";
 pub(crate) const API_INFO: &[u8] = b"$JS.API.INFO";
 pub(crate) const NEXT: &[u8] = b"$JS.API.CONSUMER.MSG.NEXT.";
 pub(crate) const ACK: &[u8] = b"$JS.ACK.";
+/// The numbers at the end of an ack subject.
+const ACK_NUMBERS: usize = 5;
 /// The prefix of the chunks of a backup that a client restores.
 pub(crate) const RESTORE: &[u8] = b"$JS.SNAPSHOT.RESTORE.";
 pub(crate) const MONITORING: &[u8] = b"$SYS.REQ.";
@@ -49,6 +51,18 @@ pub(crate) fn is_call<const N: usize>(subject: &[u8], calls: [&[u8]; N]) -> bool
 /// Whether only JetStream can have named this as a reply subject.
 pub(crate) fn is_ack(subject: &[u8]) -> bool {
     subject.starts_with(ACK) || subject.starts_with(b"$JS.FC.")
+}
+
+/// An ack subject up to its consumer's name, and any other subject as it is.
+pub(crate) fn without_ack_numbers(subject: &[u8]) -> &[u8] {
+    let numbers = if subject.starts_with(ACK) { ACK_NUMBERS } else { 0 };
+    subject.rsplitn(numbers + 1, |byte| *byte == b'.').last().unwrap_or_default()
+}
+
+/// `STREAM.CONSUMER` from the subject of a pull or an ack.
+pub(crate) fn consumer_of(subject: &[u8]) -> &[u8] {
+    let subject = without_ack_numbers(subject);
+    memchr::memrchr_iter(b'.', subject).nth(1).map_or(subject, |dot| &subject[dot + 1..])
 }
 
 /// Whether a message asks a consumer for messages, under any prefix that an import may replace.

@@ -281,6 +281,24 @@ impl Gate {
             .chain(self.leaves.standard.as_deref())
     }
 
+    /// Whether these settings give a user the same login and the same rights as the earlier ones.
+    pub(crate) fn keeps(&self, earlier: &Self, account: &str, name: &str) -> bool {
+        let [new, old] = [self, earlier].map(|gate| {
+            let of_leaves = gate.leaves.websocket.iter().filter_map(|it| it.as_deref().ok());
+            let listed = gate.all().chain(of_leaves).map(|listener| {
+                let login =
+                    listener.positions.get(name).map(|position| &listener.logins[*position]);
+                (login, listener.anonymous.as_ref().filter(|user| user.name == name))
+            });
+            let callout =
+                gate.callout.as_ref().map(|it| (&it.premises, it.accounts.contains(account)));
+            // A connection to a hub has a user without a name.
+            let remotes = name.is_empty().then_some(&gate.leaves.settings.remotes);
+            (Vec::from_iter(listed), callout, remotes)
+        });
+        new == old
+    }
+
     /// The gate of a client's listener.
     pub(crate) fn of(&self, evidence: &Evidence) -> &Self {
         let of_leaves = self.leaves.websocket.as_ref().and_then(|gate| gate.as_deref().ok());

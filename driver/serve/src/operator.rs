@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jetwake::Time;
-use jetwake_auth::{PublicKey, Registry};
+use jetwake_auth::{KeyKind, PublicKey, Registry};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -74,6 +74,18 @@ pub(crate) struct Standing {
     mode: OperatorMode,
     /// The next time at which an account or an activation begins or ends.
     next_change: Option<Time>,
+}
+
+impl Standing {
+    /// Whether an account is valid, and has the same JWT and the same operators as earlier.
+    fn keeps(&self, earlier: &Self, now: Time, account: &str) -> bool {
+        let key = PublicKey::parse(KeyKind::Account, account);
+        let claims =
+            key.and_then(|key| self.registry.account(key).zip(earlier.registry.account(key)));
+        self.mode.trust == earlier.mode.trust
+            && claims
+                .is_some_and(|(new, old)| Arc::ptr_eq(new, old) && self.registry.is_valid(now, new))
+    }
 }
 
 /// The accounts of a server in operator mode.
@@ -149,10 +161,10 @@ impl Authority {
             mode: books.mode.clone(),
             next_change: books.registry.next_change(now),
         };
-        let update = roster.prepare(shared, now, books);
+        let (update, earlier) = (roster.prepare(shared, now, books), self.standing());
         // The old accounts are freed after the router's lock.
         let _replaced = shared.with(|state| {
-            update.apply(state);
+            update.apply(state, |account| standing.keeps(&earlier, now, account));
             self.standing.send_replace(Arc::new(standing))
         });
         self.report_storage(books);

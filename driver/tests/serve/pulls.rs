@@ -8,7 +8,7 @@ use crate::support::{assert_contains, eventually};
 use crate::{Raw, Servers, create_orders};
 
 const NEXT: &str = "$JS.API.CONSUMER.MSG.NEXT.ORDERS.C";
-const RELOADED: &str = "reloaded";
+const RELOADED: &str = "Reloaded server";
 
 /// The user `worker` of `SHOP` and the user `guest` of `GUEST` may pull, as far as these permissions and the import allow.
 fn accounts(permissions: &str, is_shared: bool) -> String {
@@ -82,6 +82,25 @@ async fn a_reload_that_removes_an_import_ends_its_pull() {
     let mut guest = puller(&servers, &shop, "guest").await;
     servers.reload(&accounts("", false), RELOADED).await;
     assert_ended(&mut guest, &shop, &consumer).await;
+}
+
+#[tokio::test]
+async fn the_pull_of_a_client_that_has_left_ends_only_when_its_user_changes() {
+    let (servers, shop, consumer) = cluster().await;
+    let login = r#""user":"worker","pass":"p","headers":true,"#;
+    let mut reader = Raw::connect(&servers.address(0), login, "SUB inbox 1|PING|").await;
+    assert_eq!(reader.line().await, "PONG");
+    let pull = format!("PUB {NEXT} inbox 4|1000|PING|");
+    assert_eq!(Raw::connect(&servers.address(0), login, &pull).await.line().await, "PONG");
+    let is_alone = async || servers.get(0, "/connz").await.1["num_connections"] == 1;
+    eventually("the client to leave", is_alone).await;
+    servers.reload(&accounts("", false), RELOADED).await;
+    publish(&shop, "public").await;
+    assert_contains(reader.line().await, "MSG orders.new 1");
+    assert_eq!(reader.line().await, "public");
+
+    servers.reload(&accounts(&format!(r#"publish: {{ deny: "{NEXT}" }}"#), false), RELOADED).await;
+    assert_ended(&mut reader, &shop, &consumer).await;
 }
 
 #[tokio::test]

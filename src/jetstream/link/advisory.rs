@@ -16,7 +16,7 @@ use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::ids::GroupId;
 use crate::internal::client_link::Route;
-use crate::stream::without_source;
+use crate::stream::{Stream, header_field, without_source};
 use crate::subject::{is_valid_publish, matches, split_delivery};
 use crate::wire::GoTime;
 use crate::wire::control::Notice;
@@ -205,8 +205,8 @@ pub(crate) fn capturing(groups: &Groups, subject: &[u8]) -> impl Iterator<Item =
 /// A message as a stream takes it. A delivery from another account or over a leaf connection gets back its stored
 /// subject, and has no reply subject, like one within the account.
 ///
-/// It keeps the deliver subject if the stream also listens to the stored one. Its sender needed no permission for
-/// that, and could otherwise write any key of a bucket.
+/// Its sender needed no permission for the stored subject. So it keeps the deliver subject wherever the other could
+/// pass for another message's, or select a receiver: for example, it could write any key of a bucket.
 pub(crate) fn as_captured(
     groups: &Groups,
     group: GroupId,
@@ -214,7 +214,14 @@ pub(crate) fn as_captured(
 ) -> ClientMessage {
     let Some((_, stored)) = split_delivery(&message.reply) else { return message };
     let is_own = capturing(groups, stored).any(|other| other == group);
-    let subject = match is_valid_publish(stored) && !is_own {
+    let only_stores = groups.stream(group).map(Stream::config).is_some_and(|config| {
+        config.subject_transform.is_none()
+            && config.republish.is_none()
+            && config.sources.is_empty()
+    });
+    // The exporter of a service has granted its importers exactly the exported subjects.
+    let is_request = header_field(&message.header, "Nats-Request-Info").is_some();
+    let subject = match is_valid_publish(stored) && only_stores && !is_own && !is_request {
         true => message.reply.slice_ref(stored),
         false => message.subject,
     };

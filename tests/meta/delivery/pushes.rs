@@ -270,3 +270,22 @@ fn a_delivery_from_elsewhere_keeps_its_subject_unless_the_stream_listens_to_that
         assert_eq!(response["message"]["subject"], expected, "{stored}");
     }
 }
+
+#[test]
+fn the_sender_of_a_delivery_chooses_no_subject_that_has_a_further_effect() {
+    const REQUEST: &str = "NATS/1.0\r\nNats-Request-Info: {\"acc\":\"GUEST\"}\r\n\r\n";
+    for (mut config, header, expected) in [
+        (json!({ "subject_transform": { "src": "in.*", "dest": "keys.$1" } }), "", "keys.guest"),
+        (json!({ "republish": { "src": ">", "dest": "out.>" } }), "", "in.guest"),
+        (json!({ "sources": [{ "name": "KEYS" }] }), "", "in.guest"),
+        (json!({}), REQUEST, "in.guest"),
+    ] {
+        let mut servers = Servers::serving(1);
+        (config["name"], config["subjects"]) = (json!("T"), json!(["in.*"]));
+        servers.js_create(config.clone());
+        servers.client_send("in.guest", "$JS.ACK.S.C.1.2.3.4.5@keys.admin", header, "x");
+        servers.wait(Duration::from_millis(100));
+        let response = servers.js("STREAM.MSG.GET.T", r#"{"seq":1}"#);
+        assert_eq!(response["message"]["subject"], expected, "{config}");
+    }
+}

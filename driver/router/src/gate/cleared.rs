@@ -232,7 +232,7 @@ impl<'a> Cleared<'a> {
     pub(crate) fn passage(&self) -> Option<Passage> {
         let passage = self.step.as_ref()?.passage();
         Some(match self.steps().skip(1).last() {
-            Some(first) => passage.after(&first.from.envelope),
+            Some(first) => passage.after(first.from.envelope.to),
             None => passage,
         })
     }

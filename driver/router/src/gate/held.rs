@@ -39,8 +39,7 @@ struct Publisher {
     key: ConnectionKey,
     /// The policy that has allowed the message.
     policy: Arc<Policy>,
-    /// The account and the subjects with which it was published.
-    space: Space,
+    /// The subjects with which it was published.
     subject: Box<[u8]>,
     reply: Box<[u8]>,
 }
@@ -97,11 +96,6 @@ impl Held {
         self.publisher.as_ref().map_or(self.envelope().reply, |publisher| &publisher.reply)
     }
 
-    /// The account of its sender.
-    pub(crate) fn published_space(&self) -> Space {
-        self.publisher.as_ref().map_or(self.envelope().space, |publisher| publisher.space)
-    }
-
     pub(crate) fn bytes(&self) -> usize {
         let published = self.publisher.as_ref();
         OVERHEAD
@@ -139,7 +133,6 @@ impl Gate<'_> {
             Some(Publisher {
                 key,
                 policy: Arc::clone(client.policy.as_ref()?),
-                space: client.space,
                 subject: first.envelope.to.0.into(),
                 reply: first.envelope.reply.into(),
             })

@@ -139,10 +139,13 @@ impl Gate<'_> {
         let is_request = without_gateway(&envelope.to) == CALLOUT_REQUEST;
         let is_confidential = self.is_reserved(&envelope) || is_request && client.is_internal();
         let may_send = match is_request {
-            true => client.is_internal(),
-            false => client.takes_part_in_callouts() && !envelope.is_delivery(),
+            // The server behind a leaf connection may ask the same service.
+            true => {
+                client.is_internal() || client.leaf.is_some() && client.takes_part_in_callouts()
+            }
+            false => client.takes_part_in_callouts(),
         };
-        if is_confidential && !may_send {
+        if is_confidential && (!may_send || envelope.is_delivery()) {
             return Err(Denial::Reserved);
         }
         if let Some(description) = denied_dead_letter(&envelope, |to| self.may_name(id, to)) {

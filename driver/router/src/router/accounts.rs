@@ -1,5 +1,7 @@
 //! Changes the accounts, their imports and their limits while the router runs.
 
+use std::mem::replace;
+
 use jetwake::Time;
 use jetwake::sorted::SortedMap;
 
@@ -8,6 +10,7 @@ use crate::Sharing;
 use crate::account_limits::{ACCOUNT_IS_FULL, Consequences, Kind};
 use crate::accounts::Space;
 use crate::imports::Imports;
+use crate::replies::OpenRequest;
 
 impl Router {
     /// Replaces the two lists of accounts in the [`Identity`](crate::Identity), which has their rules. It has no
@@ -42,12 +45,16 @@ impl Router {
     }
 
     /// Replaces the imports, the mappings and the accounts with a callout. A request whose import is gone gets no
-    /// further response.
+    /// further response, and neither does a pull that a mapping now leads elsewhere.
     pub fn set_sharing(&mut self, sharing: &Sharing) {
-        self.imports = Imports::new(sharing, &mut self.accounts);
+        let old = replace(&mut self.imports, Imports::new(sharing, &mut self.accounts));
         self.subscriptions().follow_imports();
-        let ended =
-            self.replies.all().filter(|request| !self.imports.still_allow(&request.passage));
+        let cluster = &self.identity.cluster;
+        let ended = self.replies.all().filter(|OpenRequest { passage, terms, .. }| {
+            !self.imports.still_allow(passage)
+                || terms.is_pull
+                    && self.imports.mapped(passage, cluster) != old.mapped(passage, cluster)
+        });
         self.end_requests(ended.cloned().collect());
         self.sweep();
     }

@@ -75,7 +75,6 @@ impl Router {
         self.connections.forget_client(id);
         let connection = &self.connections[id];
         let client = self.connections.client(id);
-        let has_lost_rights = client.has_lost_rights();
         let usage = self.accounts.usage_mut(client.space);
         usage.slow_consumers += u64::from(connection.closed.is_some_and(is_slow_consumer));
         if client.has_joined {
@@ -84,9 +83,7 @@ impl Router {
                 self.broadcast(&announcement);
             }
         }
-        if has_lost_rights {
-            self.end_old_rights(id);
-        }
+        self.note_departure(id);
     }
 
     pub(super) fn handle_operation(

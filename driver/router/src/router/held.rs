@@ -6,6 +6,7 @@ use std::mem::take;
 
 use bytes::Bytes;
 use jetwake::event::ClientEvent;
+use jetwake::sorted::SortedSet;
 
 use super::Router;
 use crate::ConnectionId;
@@ -13,9 +14,12 @@ use crate::accounts::Space;
 use crate::client::publish_violation;
 use crate::connection::ConnectionKey;
 use crate::connections::Wait;
+use crate::departures::Departure;
 use crate::frame::Frame;
 use crate::gate::{Held, Obstacle};
+use crate::policy::Policy;
 use crate::protocol::Message;
+use crate::pullers::Puller;
 use crate::pulls::{LEADERSHIP_CHANGE, Pull};
 use crate::replies::OpenRequest;
 use crate::subjects::without_domain;
@@ -125,28 +129,25 @@ impl Router {
         self.send_to_node(space, |queue| queue.push(ClientEvent::RevokePulls(puller), 0));
     }
 
-    /// Ends what a client has begun under other rights than it has now. A closed one has none.
-    pub(super) fn end_old_rights(&mut self, id: ConnectionId) {
+    fn revoke_everywhere(&mut self, space: Space, puller: &Puller) {
+        self.broadcast(&Frame::RevokePulls(space, puller.number));
+        self.revoke_pulls(space, puller.number);
+    }
+
+    /// Ends the pulls and the requests that a client's new permissions to publish deny.
+    pub(super) fn end_denied_requests(&mut self, id: ConnectionId, policy: &Policy) {
         let key = self.connections.key(id);
         let client = self.connections.client_mut(id);
-        let space = client.space;
-        if let Some(puller) = client.puller.take() {
-            self.broadcast(&Frame::RevokePulls(space, puller));
-            self.revoke_pulls(space, puller);
+        let (space, has_imported) = (client.space, client.has_imported);
+        if let Some(puller) = client.puller.take_if(|puller| !puller.is_allowed_by(policy)) {
+            self.revoke_everywhere(space, &puller);
         }
-        let is_open = self.connections.open(id).is_some();
-        let client = self.connections.client(id);
-        if client.has_imported {
+        if has_imported {
             let has_ended = |request: &&OpenRequest| {
                 request.terms.sender == Some(key)
-                    && !(is_open && client.may_publish(request.passage.published_subject()))
+                    && !policy.allows_publish(request.passage.published_subject())
             };
-            let ended = self.replies.all().filter(has_ended).cloned().collect();
-            self.end_requests(ended);
-        }
-        if !is_open && self.has_held_messages() {
-            self.holds.take_ended(|message| message.publisher() == Some(key));
-            self.resume_after_discard();
+            self.end_requests(self.replies.all().filter(has_ended).cloned().collect());
         }
     }
 
@@ -167,15 +168,14 @@ impl Router {
         self.resume_after_discard();
     }
 
-    /// Drops the withheld messages that a client with other permissions to publish may no longer have asked for.
-    pub(super) fn end_withheld_responses(&mut self, id: ConnectionId) {
+    /// Drops the withheld messages for which a client may no longer ask.
+    pub(super) fn end_withheld_responses(&mut self, id: ConnectionId, policy: &Policy) {
         let key = self.connections.key(id);
         for (target, held) in self.connections[id].withheld.take() {
-            let client = self.connections.client(id);
+            let puller = self.connections.client(id).puller.as_ref();
             let has_ended = match held.request_of(key) {
-                Some(subject) => !client.may_publish(subject),
-                // A delivery does not say which pull has asked for it.
-                None => client.puller.is_some() && held.envelope().is_delivery(),
+                Some(subject) => !policy.allows_publish(subject),
+                None => puller.is_some_and(|puller| puller.has_lost(policy, held.envelope().reply)),
             };
             if !has_ended {
                 self.connections[id].withheld.push(target, held);
@@ -183,19 +183,39 @@ impl Router {
         }
     }
 
-    /// Ends what the connections that have left had begun in accounts whose users change. Nothing can confirm their
-    /// rights.
-    pub(super) fn end_rights_of_departed(&mut self, is_changed: impl Fn(Space) -> bool) {
-        let has_left = |key: ConnectionKey| self.connections.open_by_key(key).is_none();
-        self.holds.take_ended(|message| {
-            message.publisher().is_some_and(has_left) && is_changed(message.published_space())
-        });
-        let has_ended = |request: &&OpenRequest| {
-            request.terms.sender.is_some_and(has_left)
-                && is_changed(request.passage.published_space())
+    /// Ends what a closed client has begun if it has lost its rights, and otherwise remembers whose that is.
+    pub(super) fn note_departure(&mut self, id: ConnectionId) {
+        let (key, may_be_held) = (self.connections.key(id), self.has_held_messages());
+        let client = self.connections.client_mut(id);
+        let puller = client.puller.take();
+        let has_begun_any = puller.is_some() || client.has_imported || may_be_held;
+        let Some(user) = client.user().filter(|_| has_begun_any) else { return };
+        let (name, expires) = (user.name.as_str().into(), user.expires);
+        let departure = Departure { key, space: client.space, name, expires, puller };
+        let ended = match client.has_lost_rights() {
+            true => vec![departure],
+            false => self.departures.add(departure),
         };
-        let ended = self.replies.all().filter(has_ended).cloned().collect();
-        self.end_requests(ended);
+        self.end_departures(ended);
+    }
+
+    /// Ends what these clients have begun.
+    pub(super) fn end_departures(&mut self, departures: Vec<Departure>) {
+        if departures.is_empty() {
+            return;
+        }
+        let mut numbers = SortedSet::new();
+        for Departure { key, space, puller, .. } in departures {
+            numbers.insert(key.number);
+            if let Some(puller) = puller {
+                self.revoke_everywhere(space, &puller);
+            }
+        }
+        let is_theirs =
+            |sender: Option<ConnectionKey>| sender.is_some_and(|key| numbers.contains(&key.number));
+        self.holds.take_ended(|message| is_theirs(message.publisher()));
+        let ended = self.replies.all().filter(|request| is_theirs(request.terms.sender));
+        self.end_requests(ended.cloned().collect());
         self.resume_after_discard();
     }
 

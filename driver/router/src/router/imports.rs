@@ -227,8 +227,10 @@ impl Router {
     /// Gives the streams a copy without the sender's description, which would count against their size limits.
     fn offer_with_plain_copy(&mut self, request: &Cleared<'_>, published: &[u8]) -> bool {
         let envelope = request.envelope();
-        // A trace has rewritten the header, and a header of the sender's own may hold a forged description.
+        // A trace has rewritten the header, and a header of the sender's own may hold a forged description. By that
+        // of a delivery, a stream knows that its stored subject does not count.
         let keeps_description = envelope.audience == Audience::Clients
+            || envelope.is_delivery()
             || self.traces.current.is_some()
             || memchr::memmem::find(published, REQUEST_INFO.as_bytes()).is_some()
             || self

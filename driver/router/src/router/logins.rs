@@ -12,6 +12,7 @@ use crate::account_limits::{ACCOUNT_IS_FULL, Category};
 use crate::accounts::Space;
 use crate::client::{TOO_MANY_SUBSCRIPTIONS, quoted, subscription_violation};
 use crate::connections::{EXPIRED, TOO_MANY_CLIENTS};
+use crate::departures::Departure;
 use crate::policy::Policy;
 use crate::protocol::{AUTHORIZATION, Violation};
 use crate::responses::Responses;
@@ -59,6 +60,14 @@ impl Router {
         }
     }
 
+    /// Like [`expel`](Self::expel), but without an error message.
+    pub fn withdraw(&mut self, id: ConnectionId, reason: &'static str) {
+        if self.connections.open(id).is_some_and(|connection| connection.client().is_some()) {
+            self.connections.client_mut(id).end_login();
+            self.close(id, reason);
+        }
+    }
+
     /// Returns the account in which a client may be this user.
     fn check_user(&self, id: ConnectionId, user: &User) -> Result<Space, Violation> {
         let client = self.connections.client(id);
@@ -91,10 +100,11 @@ impl Router {
         let has_changed = client.policy.as_ref().is_some_and(|old| !old.grants_the_same(&policy));
         let may_publish_otherwise = (client.policy.as_ref())
             .is_some_and(|old| old.user.permissions.publish != policy.user.permissions.publish);
+        let loses_pull_over_leaf = may_publish_otherwise
+            && (client.puller.as_ref())
+                .is_some_and(|puller| puller.has_crossed_leaf && !puller.is_allowed_by(&policy));
         // A leaf's other side learns its permissions only in a handshake, and ends a pull only with its inbox.
-        if has_changed && client.leaf.is_some()
-            || may_publish_otherwise && client.has_pulled_over_leaf
-        {
+        if has_changed && client.leaf.is_some() || loses_pull_over_leaf {
             return self.connections.close(id, "Permissions Changed");
         }
         let client = self.connections.client_mut(id);
@@ -107,8 +117,8 @@ impl Router {
         }
         self.end_denied_subscriptions(id);
         if may_publish_otherwise {
-            self.end_withheld_responses(id);
-            self.end_old_rights(id);
+            self.end_withheld_responses(id, &policy);
+            self.end_denied_requests(id, &policy);
         }
         let client = self.connections.client(id);
         if client.takes_info() && client.limits(self.limits()).max_payload != old_max_payload {
@@ -153,7 +163,15 @@ impl Router {
     }
 
     /// Applies new settings, and has the credentials of every client checked again.
-    pub fn reconfigure(&mut self, identity: Identity, limits: Limits) {
+    ///
+    /// A client that has left cannot be checked. Its pulls, requests and held messages go on only if `is_unchanged`
+    /// holds for the names of its account and its user.
+    pub fn reconfigure(
+        &mut self,
+        identity: Identity,
+        limits: Limits,
+        is_unchanged: impl Fn(&str, &str) -> bool,
+    ) {
         let old = &self.identity;
         let is_news = identity.advertise != old.advertise
             || identity.websocket != old.websocket
@@ -165,7 +183,7 @@ impl Router {
             self.connections.advertise(&self.identity, &self.accounts);
         }
         self.configure_accounts();
-        self.request_checks(|_| true);
+        self.request_checks(|_| true, is_unchanged);
         let mut counted = 0;
         for id in self.connections.client_ids() {
             let client = self.connections.client(id);
@@ -180,8 +198,9 @@ impl Router {
         self.sweep();
     }
 
-    /// Has the credentials of the clients in these accounts checked again.
-    pub fn recheck(&mut self, accounts: &[String]) {
+    /// Has the credentials of the clients in these accounts checked again. `is_unchanged` decides about those that
+    /// have left, as in [`reconfigure`](Self::reconfigure).
+    pub fn recheck(&mut self, accounts: &[String], is_unchanged: impl Fn(&str, &str) -> bool) {
         let mut spaces: Vec<_> =
             accounts.iter().filter_map(|name| self.accounts.known(name)).collect();
         if spaces.is_empty() {
@@ -189,14 +208,18 @@ impl Router {
         }
         spaces.sort_unstable();
         // A client has no account before its login.
-        self.request_checks(|space| {
-            space.is_some_and(|space| spaces.binary_search(&space).is_ok())
-        });
+        let is_meant =
+            |space: Option<Space>| space.is_some_and(|space| spaces.binary_search(&space).is_ok());
+        self.request_checks(is_meant, is_unchanged);
         self.sweep();
     }
 
     /// `is_meant` gets the account of a client, or `None` if its first login is being checked.
-    fn request_checks(&mut self, is_meant: impl Fn(Option<Space>) -> bool) {
+    fn request_checks(
+        &mut self,
+        is_meant: impl Fn(Option<Space>) -> bool,
+        is_unchanged: impl Fn(&str, &str) -> bool,
+    ) {
         for id in self.connections.client_ids() {
             let client = self.connections.client(id);
             let space = client.user().map(|_| client.space);
@@ -204,6 +227,9 @@ impl Router {
                 self.connections.request_check(id);
             }
         }
-        self.end_rights_of_departed(|space| is_meant(Some(space)));
+        let ended = self.departures.take(|Departure { space, name, .. }| {
+            is_meant(Some(*space)) && !is_unchanged(self.accounts.public_name(*space), name)
+        });
+        self.end_departures(ended);
     }
 }

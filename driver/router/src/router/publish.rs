@@ -14,6 +14,7 @@ use crate::gets::is_get;
 use crate::imports::REQUEST_INFO;
 use crate::mappings::Mapped;
 use crate::protocol::{Message, Violation, with_field};
+use crate::pullers::Puller;
 use crate::subjects::{
     ACK, API, API_INFO, MONITORING, NEXT, RESTORE, has_empty_token, is_call, is_pull,
     without_domain,
@@ -135,18 +136,18 @@ impl Router {
 
     /// Sends a connection's message to its receivers in all accounts, and responds if it has none.
     pub(super) fn publish(&mut self, id: ConnectionId, message: &Cleared<'_>) {
-        let Envelope { space, to, reply, .. } = *message.envelope();
+        let Envelope { space, to, reply, payload, .. } = *message.envelope();
         if self.connections.client(id).connect.pedantic && !is_valid_publish(&to) {
             self.connections.write_error(id, "Invalid Publish Subject");
         }
         self.connections.write_ok(id);
+        if !reply.is_empty() && is_pull(&to, payload) {
+            self.note_pull(id, space, to);
+        }
         let is_received =
             !has_empty_token(&to) && self.send_for_client(id, message) | self.cross(message);
         if reply.is_empty() {
             return;
-        }
-        if self.is_pull_over_leaf(message.envelope()) {
-            self.connections.client_mut(id).has_pulled_over_leaf = true;
         }
         let is_operators = space == Space::System && is_received && needs_operator(&to);
         if self.lacks_jetstream(space, to)
@@ -159,11 +160,18 @@ impl Router {
         }
     }
 
-    fn is_pull_over_leaf(&self, &Envelope { space, to, payload, .. }: &Envelope<'_>) -> bool {
-        is_pull(&to, payload)
-            && (!to.starts_with(API)
-                || self.identity.leaves.shares_api(self.accounts.public_name(space)))
-            && self.table.any(space, to, |entry| !entry.leaves.is_empty())
+    fn note_pull(&mut self, id: ConnectionId, space: Space, to: RoutingSubject<'_>) {
+        let may_cross = !to.starts_with(API)
+            || self.identity.leaves.shares_api(self.accounts.public_name(space));
+        let crosses_leaf = may_cross && self.table.any(space, to, |entry| !entry.leaves.is_empty());
+        let client = self.connections.client_mut(id);
+        let puller = client.puller.get_or_insert_with(|| {
+            let inherited =
+                client.policy.as_ref().and_then(|it| self.departures.inherit(space, it));
+            inherited.unwrap_or_else(|| Box::new(Puller::new(self.tickets.secret_number())))
+        });
+        puller.note(&to);
+        puller.has_crossed_leaf |= crosses_leaf;
     }
 
     /// Whether an API request gets the error that its account has no JetStream. An account that imports the
@@ -218,13 +226,8 @@ impl Router {
             return Some(with_rules(header, &client.user()?.permissions.publish));
         }
         if to.starts_with(NEXT) || to.starts_with(ACK) && payload.starts_with(b"+NXT") {
-            // Without a login, a client has no right that could end.
-            if !self.connections.terms_of(&self.identity, id).checks_logins {
-                return None;
-            }
-            let puller = &mut self.connections.client_mut(id).puller;
-            let puller = puller.get_or_insert_with(|| self.tickets.secret_number());
-            return Some(with_field(header, PULLER, puller.to_string().as_bytes()));
+            let number = client.puller.as_ref()?.number;
+            return Some(with_field(header, PULLER, number.to_string().as_bytes()));
         }
         // Such a get must see the connection's publishes, which a stream may still be writing.
         let marked = (client.has_published && is_get(&to))

@@ -375,7 +375,7 @@ fn permissions_hold_for_wildcards_queue_groups_responses_and_reloads() {
     );
 
     let identity = mesh.routers[0].identity().clone();
-    mesh.routers[0].reconfigure(identity, Limits::default());
+    mesh.routers[0].reconfigure(identity, Limits::default(), |_, _| true);
     user.permissions.subscribe.deny.push("jobs".into());
     mesh.admit(limited, Some(&user));
     mesh.admit(free, None);

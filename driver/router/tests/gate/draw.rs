@@ -264,7 +264,7 @@ impl Draw {
         let only = self.chance(25).then(|| self.pick(&ACCOUNTS));
         let mut users = Vec::new();
         for (index, connection) in model.connections.iter().enumerate() {
-            let is_checked = connection.is_connected()
+            let is_checked = connection.state != State::Revoked
                 && only.is_none_or(|account| account == connection.peer.account);
             if is_checked && connection.peer.role != Role::Internal && self.chance(25) {
                 users.push((index, self.chance(75).then(|| self.permissions())));

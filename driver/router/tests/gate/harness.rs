@@ -85,8 +85,10 @@ fn sharing(Config { callout, shares, .. }: &Config) -> router::Sharing {
     router::Sharing::of_usable(&accounts, "$SYS").0
 }
 
-fn user(peer: &Peer, permissions: &Permissions) -> Arc<router::User> {
+/// Each connection has a user of its own, whose name is the connection's number.
+fn user(name: usize, peer: &Peer, permissions: &Permissions) -> Arc<router::User> {
     let mut user = router::User::default();
+    user.name = name.to_string();
     user.account = peer.account.into();
     user.is_internal = peer.role == Role::Internal;
     user.is_auth_user = peer.role == Role::AuthUser;
@@ -198,7 +200,7 @@ impl Cluster {
     fn connect(&mut self, peer: &Peer) {
         let now = self.now;
         let router = &mut self.routers[peer.server];
-        let user = user(peer, &peer.permissions);
+        let user = user(self.sockets.len(), peer, &peer.permissions);
         let log_in = |router: &mut Router, id, connect: &str| {
             router.receive(now, id, connect.as_bytes());
             assert!(router.take_login(id).is_some(), "the router asks for no login");
@@ -261,15 +263,23 @@ impl Cluster {
         self.config.shares = reload.shares.clone();
         for (connection, permissions) in &reload.users {
             let socket = &mut self.sockets[*connection];
-            socket.user = permissions.as_ref().map(|permissions| user(&socket.peer, permissions));
+            socket.user = permissions
+                .as_ref()
+                .map(|permissions| user(*connection, &socket.peer, permissions));
         }
         let sharing = sharing(&self.config);
+        let is_unchanged =
+            |_: &str, name: &str| !reload.users.iter().any(|(user, _)| user.to_string() == name);
         for router in &mut self.routers {
             if let Some(account) = reload.only {
                 router.set_sharing(&sharing);
-                router.recheck(&[account.into()]);
+                router.recheck(&[account.into()], is_unchanged);
             } else {
-                router.reconfigure(router.identity().clone(), router.limits().clone());
+                router.reconfigure(
+                    router.identity().clone(),
+                    router.limits().clone(),
+                    is_unchanged,
+                );
                 router.set_sharing(&sharing);
             }
         }

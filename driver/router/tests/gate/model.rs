@@ -12,7 +12,7 @@ pub(crate) use self::cases::Case;
 use self::expectations::Expectation;
 use self::reach::{Claim, Message, ReturnPath, Right};
 use crate::scenario::*;
-use crate::subjects::{any_covers, covers, renamed};
+use crate::subjects::{PULL, any_covers, covers, renamed};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum State {
@@ -22,7 +22,7 @@ pub(crate) enum State {
     Disconnected,
     /// It has ended otherwise, while its user may have been valid.
     Closed,
-    /// Its user was refused or has expired, or a reload could not check it because it had gone.
+    /// Its user was refused or has expired, or has changed after it had gone.
     Revoked,
 }
 
@@ -37,7 +37,9 @@ pub(crate) struct Connection {
     responses: BTreeSet<String>,
     /// The reply subjects that it has seen without their gateway's prefix.
     gateway_replies: BTreeSet<String>,
+    /// Whether it has an open pull, and whether its last check has ended that.
     has_pulled: bool,
+    has_lost_pull: bool,
 }
 
 /// A message with a reply subject that has arrived.
@@ -124,6 +126,7 @@ impl Connection {
             responses: BTreeSet::new(),
             gateway_replies: BTreeSet::new(),
             has_pulled: false,
+            has_lost_pull: false,
             peer,
         };
         connection.end_denied_subscriptions();
@@ -148,6 +151,8 @@ impl Connection {
             return;
         };
         self.state = State::Open;
+        self.has_lost_pull = self.has_pulled && !permissions.publish.allow(PULL);
+        self.has_pulled &= !self.has_lost_pull;
         if permissions != self.peer.permissions {
             self.peer.permissions = permissions;
             self.responses.clear();
@@ -208,12 +213,16 @@ impl Model {
     fn reload(&mut self, reload: &Reload) {
         self.config.shares = reload.shares.clone();
         for (index, permissions) in &reload.users {
-            self.connections[*index].configured.clone_from(permissions);
+            let connection = &mut self.connections[*index];
+            connection.configured.clone_from(permissions);
+            if !connection.is_connected() {
+                connection.state = State::Revoked;
+            }
         }
         for connection in &mut self.connections {
-            if reload.only.is_none_or(|account| account == connection.peer.account) {
-                let is_connected = connection.is_connected();
-                connection.state = if is_connected { State::Checking } else { State::Revoked };
+            let is_meant = reload.only.is_none_or(|account| account == connection.peer.account);
+            if is_meant && connection.is_connected() {
+                connection.state = State::Checking;
             }
         }
     }
@@ -222,14 +231,8 @@ impl Model {
         for index in 0..self.connections.len() {
             let connection = &mut self.connections[index];
             if connection.state == State::Checking && connection.peer.server == server {
-                let old_rules = connection.peer.permissions.publish.clone();
                 connection.complete_check();
-                let ends_pulls =
-                    connection.has_pulled && connection.peer.permissions.publish != old_rules;
-                self.decide_withheld_again(index, ends_pulls);
-                if ends_pulls {
-                    self.allow_loss_of_held_pulls(index);
-                }
+                self.decide_withheld_again(index);
             }
         }
     }
@@ -237,7 +240,7 @@ impl Model {
     fn tick(&mut self) {
         self.ticks += 1;
         for connection in &mut self.connections {
-            if connection.is_connected() && connection.peer.expires == Some(self.ticks) {
+            if connection.peer.expires == Some(self.ticks) {
                 connection.state = State::Revoked;
                 self.reached.insert(Case::UserExpired);
             }

@@ -220,7 +220,8 @@ impl Streams {
 }
 
 impl Update {
-    pub(super) fn apply(self, state: &mut State) {
+    /// `is_unchanged` tells of an account whether its users have the same rights as before.
+    pub(super) fn apply(self, state: &mut State, is_unchanged: impl Fn(&str) -> bool) {
         let router = &mut state.router;
         if let Some((with, without)) = self.names {
             router.set_accounts(with, without);
@@ -232,7 +233,7 @@ impl Update {
             router.set_sharing(&sharing);
         }
         state.settings.extend(self.for_node);
-        router.recheck(&self.changed);
+        router.recheck(&self.changed, |account, _| is_unchanged(account));
     }
 }
 

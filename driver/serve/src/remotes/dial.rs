@@ -179,7 +179,7 @@ pub(super) async fn attempt(
     let mut pump = Pump::new(&connection, stream);
     let end_on_removal = async {
         let _ = removed.changed().await;
-        connection.close(super::REMOVED);
+        shared.route(|router| router.withdraw(connection.id, super::REMOVED));
         std::future::pending().await
     };
     tokio::select! {

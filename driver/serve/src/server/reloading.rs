@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use jetwake_router::{Identity, Limits};
+
 use super::{Compiled, Server, publish_accounts};
 use crate::LOG;
 use crate::backend::{Backend, Reports};
@@ -13,6 +15,7 @@ use crate::reload::{
     account_events, check_same_identities, check_stays_closed, needing_restart, node_events,
     preventing_switch,
 };
+use crate::shared::State;
 
 impl Server {
     /// The names of the settings that differ from those at the start, and that
@@ -91,8 +94,7 @@ impl Server {
         // The old users are freed after the router's lock.
         let _replaced = self.shared.with(|state| {
             state.settings.extend(events);
-            let replaced = self.shared.gate.send_replace(Arc::new(gate));
-            state.router.reconfigure(identity, limits);
+            let replaced = self.replace_gate(state, gate, identity, limits);
             if let Some(rules) = &rules {
                 rules.apply(&mut state.router);
             }
@@ -169,8 +171,7 @@ impl Server {
         (identity.jetstream, identity.domain) = (config.jetstream.is_some(), config.domain.clone());
         let (identity, limits) = self.addresses.describe(&config, &gate, identity)?;
         let _replaced = self.shared.with(|state| {
-            let replaced = self.shared.gate.send_replace(Arc::new(gate));
-            state.router.reconfigure(identity, limits);
+            let replaced = self.replace_gate(state, gate, identity, limits);
             if let Some(rules) = &rules {
                 rules.apply(&mut state.router);
             }
@@ -185,6 +186,20 @@ impl Server {
         *self.current() = config.clone();
         self.started = config;
         importer.run(self).await
+    }
+
+    /// Gives the logins and the router their new settings together. Returns the old gate.
+    fn replace_gate(
+        &self,
+        state: &mut State,
+        gate: Gate,
+        identity: Identity,
+        limits: Limits,
+    ) -> Arc<Gate> {
+        let new = Arc::new(gate);
+        let old = self.shared.gate.send_replace(Arc::clone(&new));
+        state.router.reconfigure(identity, limits, |account, user| new.keeps(&old, account, user));
+        old
     }
 
     fn reports(&self) -> Result<Reports, ServeError> {

@@ -121,7 +121,7 @@ fn the_queues_towards_another_node_follow_the_budget() {
     assert_eq!(rounds, 1);
     // A change of the marks must not leave anyone stalled.
     let identity = mesh.routers[1].identity().clone();
-    mesh.routers[1].reconfigure(identity, Limits::default());
+    mesh.routers[1].reconfigure(identity, Limits::default(), |_, _| true);
     assert_eq!((mesh.node_messages(1).len(), is_read(&mesh, inbound)), (74, true));
 }
 

@@ -47,7 +47,9 @@ fn a_held_delivery_goes_on_to_its_deliver_subject() {
     assert_eq!(mesh.node_messages_in(1, "A"), []);
     mesh.node_does(1, "A", ClientCommand::Release("G".into()));
     let reply = format!("{ACK}@ledger.entry").into();
-    assert_eq!(mesh.node_messages_in(1, "A"), [ClientMessage { reply, ..message(b"inbound") }]);
+    let header = "NATS/1.0\r\nNats-Request-Info: {\"acc\":\"B\"}\r\n\r\n".into();
+    let expected = ClientMessage { reply, header, ..message(b"inbound") };
+    assert_eq!(mesh.node_messages_in(1, "A"), [expected]);
 }
 
 #[test]
@@ -121,6 +123,18 @@ fn the_messages_of_a_callout_reach_only_its_auth_users() {
         assert_eq!(others.map(|client| mesh.read(client)), ["", ""]);
         assert_eq!(mesh.node_messages_in(at, "A"), []);
     }
+}
+
+#[test]
+fn a_server_behind_the_leaf_connection_of_an_auth_user_can_ask_the_service() {
+    let mut mesh = with_callout();
+    let service = mesh.login(1, &auth_user());
+    mesh.say(service, &format!("SUB {AUTH} 1|"));
+    let leaf = mesh.spoke_as(0, "", &auth_user());
+    mesh.tell(leaf, &format!("LS+ $SYS._INBOX.a|LMSG {AUTH} $SYS._INBOX.a 0||"));
+    assert_eq!(mesh.read(service), format!("MSG {AUTH} 1 $SYS._INBOX.a 0||"));
+    mesh.say(service, "PUB $SYS._INBOX.a 3|jwt|");
+    assert!(mesh.has_got_message(leaf));
 }
 
 #[test]

@@ -5,8 +5,8 @@ use jetwake::subject::PULLER;
 
 use super::imports::{NEXT, Subjects};
 use super::*;
-use crate::ResponseType;
 use crate::SharingKind::Service;
+use crate::{Destination, Mapping, ResponseType};
 
 const PULL_AGAIN: &str = "HMSG r 1 34 34|NATS/1.0 409 Leadership Change|||";
 
@@ -31,9 +31,11 @@ enum Change {
     Expiry,
     LeavesAfterReload,
     LeavesBeforeReload,
+    LeavesBeforeOtherReload,
+    LeavesBeforeExpiry,
 }
 
-const CHANGES: [Change; 7] = [
+const CHANGES: [Change; 9] = [
     Change::Nothing,
     Change::OtherDenial,
     Change::Denial,
@@ -41,19 +43,25 @@ const CHANGES: [Change; 7] = [
     Change::Expiry,
     Change::LeavesAfterReload,
     Change::LeavesBeforeReload,
+    Change::LeavesBeforeOtherReload,
+    Change::LeavesBeforeExpiry,
 ];
 const LIFETIME: Duration = Duration::from_secs(1);
 
 impl Change {
     const fn keeps_right(self) -> bool {
-        matches!(self, Self::Nothing | Self::OtherDenial)
+        matches!(self, Self::Nothing | Self::OtherDenial | Self::LeavesBeforeOtherReload)
     }
 }
 
 impl Mesh {
     fn reload(&mut self, at: usize) {
+        self.reload_keeping(at, false);
+    }
+
+    fn reload_keeping(&mut self, at: usize, keeps_users: bool) {
         let router = &mut self.routers[at];
-        router.reconfigure(router.identity().clone(), router.limits().clone());
+        router.reconfigure(router.identity().clone(), router.limits().clone(), |_, _| keeps_users);
     }
 
     /// A client of `B` on the first server, whose user expires.
@@ -64,20 +72,21 @@ impl Mesh {
     }
 
     fn undergo(&mut self, change: Change, client: At, subject: &str) {
-        if change == Change::LeavesBeforeReload {
+        use Change::{LeavesBeforeExpiry, LeavesBeforeOtherReload, LeavesBeforeReload};
+        if matches!(change, LeavesBeforeReload | LeavesBeforeOtherReload | LeavesBeforeExpiry) {
             self.routers[0].close(client.1, "Client Closed");
         }
-        if change != Change::Expiry {
-            self.reload(0);
+        if !matches!(change, Change::Expiry | LeavesBeforeExpiry) {
+            self.reload_keeping(0, change == LeavesBeforeOtherReload);
         }
         match change {
             Change::Nothing => self.admit(client, Some(&user_of("B"))),
             Change::OtherDenial => self.admit(client, Some(&denied("other"))),
             Change::Denial => self.admit(client, Some(&denied(subject))),
             Change::Refusal => self.admit(client, None),
-            Change::Expiry => self.routers[0].expire(NOW + LIFETIME),
+            Change::Expiry | LeavesBeforeExpiry => self.routers[0].expire(NOW + LIFETIME),
             Change::LeavesAfterReload => self.routers[0].close(client.1, "Client Closed"),
-            Change::LeavesBeforeReload => {}
+            LeavesBeforeReload | LeavesBeforeOtherReload => {}
         }
         self.settle();
     }
@@ -181,7 +190,7 @@ fn a_reload_ends_the_pulls_through_a_removed_import_and_no_others() {
 
 #[test]
 fn the_nodes_end_the_pulls_of_a_client_whose_rights_change() {
-    for change in CHANGES.into_iter().filter(|change| *change != Change::LeavesBeforeReload) {
+    for change in CHANGES {
         for pull in [&format!("PUB {NEXT} r 0||"), "PUB $JS.ACK.S.C.1.2.3.4.5 r 4|+NXT|"] {
             let mut mesh = Mesh::sharing(&Subjects::default());
             mesh.node_subscribes_in(1, "B", "$JS.>");
@@ -191,8 +200,8 @@ fn the_nodes_end_the_pulls_of_a_client_whose_rights_change() {
             let number = header_field(&request.header, PULLER).expect("the pull has a number");
             let revocation =
                 ClientEvent::RevokePulls(str::from_utf8(number).unwrap().parse().unwrap());
-            mesh.undergo(change, client, NEXT);
-            let is_revoked = change != Change::Nothing;
+            mesh.undergo(change, client, "$JS.>");
+            let is_revoked = !change.keeps_right();
             assert_eq!(mesh.node_events_in(1, "B").contains(&revocation), is_revoked, "{change:?}");
 
             // The consumer's leader may have been passing the pull on.
@@ -200,6 +209,65 @@ fn the_nodes_end_the_pulls_of_a_client_whose_rights_change() {
             assert_eq!(mesh.node_messages_in(1, "B").is_empty(), is_revoked, "{change:?}");
             assert_eq!(mesh.read(reader) == PULL_AGAIN, is_revoked, "{change:?}");
         }
+    }
+}
+
+#[test]
+fn a_user_that_connects_often_has_one_number_and_too_many_others_lose_theirs() {
+    let mut mesh = Mesh::sharing(&Subjects::default());
+    mesh.node_subscribes_in(1, "B", "$JS.>");
+    let mut visit = |name: &str| {
+        let client = mesh.login(0, &User { name: name.into(), ..user_of("B") });
+        mesh.say(client, &format!("PUB {NEXT} r 0||"));
+        mesh.routers[0].remove(client.1);
+        mesh.settle();
+        let events = mesh.node_events_in(1, "B");
+        events.iter().filter(|event| matches!(event, ClientEvent::RevokePulls(_))).count()
+    };
+    assert_eq!((0..2100).map(|_| visit("same")).sum::<usize>(), 0);
+    assert!((0..2100).map(|number| visit(&number.to_string())).sum::<usize>() > 0);
+}
+
+#[test]
+fn other_permissions_drop_only_the_withheld_deliveries_of_denied_pulls() {
+    for (subject, expected) in [("other", ["C", "PUSH"].as_slice()), ("$JS.>", &["PUSH"])] {
+        let mut mesh = Mesh::sharing(&Subjects::default());
+        mesh.node_subscribes_in(1, "B", NEXT);
+        let client = mesh.member(0, "B", &format!("SUB r 1|PUB {NEXT} r 0||"));
+        mesh.reload(0);
+        for consumer in ["C", "PUSH"] {
+            let reply = format!("$JS.ACK.S.{consumer}.1.2.3.4.5").into();
+            let message = ClientMessage { reply, ..message(consumer.as_bytes()) };
+            mesh.node_does(
+                1,
+                "B",
+                ClientCommand::Deliver { to: "r".into(), queue: "".into(), message },
+            );
+        }
+        mesh.admit(client, Some(&denied(subject)));
+        let output = mesh.read(client);
+        let shown =
+            output.split('|').filter_map(|line| line.strip_prefix("MSG ")?.split(' ').next());
+        assert_eq!(Vec::from_iter(shown), expected);
+    }
+}
+
+#[test]
+fn a_pull_through_an_import_ends_when_a_mapping_leads_it_elsewhere() {
+    let mapping_to = |destination: &str| {
+        let mut subjects = Subjects::default();
+        subjects.link(Service, ["A", "next"], ["B", "next"]).response_type = ResponseType::Stream;
+        let mapping =
+            Mapping { source: "next".into(), destinations: vec![Destination::new(destination)] };
+        subjects.of("A").mappings.push(mapping);
+        subjects
+    };
+    for (after, expected) in [(NEXT, ""), ("elsewhere", PULL_AGAIN)] {
+        let mut mesh = Mesh::sharing(&mapping_to(NEXT));
+        mesh.node_subscribes_in(1, "A", NEXT);
+        let client = mesh.member(0, "B", "SUB r 1|PUB next r 0||");
+        mesh.share(&mapping_to(after));
+        assert_eq!(mesh.read(client), expected);
     }
 }
 

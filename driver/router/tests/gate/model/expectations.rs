@@ -138,7 +138,7 @@ impl Model {
     }
 
     /// Applies a connection's new user to the copies that have waited for its check.
-    pub(super) fn decide_withheld_again(&mut self, admitted: usize, ends_pulls: bool) {
+    pub(super) fn decide_withheld_again(&mut self, admitted: usize) {
         let mut expectations = take(&mut self.expectations);
         for Expectation { message, receivers } in &mut expectations {
             receivers.retain(|receiver| {
@@ -152,8 +152,9 @@ impl Model {
                     .subscriptions_to(&message.to)
                     .any(|(current, _)| current == index)
                     && self.may_receive(admitted, message)
-                    && self.right(own_request) != Right::Ended;
-                message.may_be_lost |= !is_allowed || ends_pulls && message.stored.is_some();
+                    && self.right(own_request) != Right::Ended
+                    && !self.is_for_lost_pull(admitted, message);
+                message.may_be_lost |= !is_allowed;
                 self.reached.insert(if is_allowed {
                     Case::WithheldMessageWritten
                 } else {
@@ -165,14 +166,12 @@ impl Model {
         self.expectations = expectations;
     }
 
-    /// A client with other publish permissions is asked to pull again.
-    pub(super) fn allow_loss_of_held_pulls(&mut self, connection: usize) {
-        for Expectation { message, receivers } in &mut self.expectations {
-            message.may_be_lost |= message.to == PULL
-                && message.crossed.is_empty()
-                && matches!(receivers[..], [Receiver::Stream(_)])
-                && message.claim.as_ref().is_some_and(|claim| claim.connection == connection);
-        }
+    /// Whether a message is a delivery of the one consumer, and a connection has just lost the right to its pulls.
+    fn is_for_lost_pull(&self, index: usize, message: &Message) -> bool {
+        let connection = &self.connections[index];
+        connection.has_lost_pull
+            && message.stored.is_some()
+            && message.requester.as_ref().is_none_or(|claim| claim.connection != index)
     }
 
     /// Applies the current users to the messages for streams, and the imports to those that need no longer wait.

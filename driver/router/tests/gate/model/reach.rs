@@ -190,6 +190,7 @@ impl Model {
         }
         self.connections[index].responses.remove(subject);
         let subject = without_gateway(subject).into();
+        self.connections[index].has_pulled |= message.to == PULL && !message.reply.is_empty();
         if self.returns_through_gateway(index, &message.to) {
             message.to.insert_str(0, GATEWAY);
             self.reached.insert(Case::ResponseThroughGateway);
@@ -251,18 +252,20 @@ impl Model {
 
     /// Passes a message to the receivers in its account, and on to other accounts.
     fn enter(&mut self, message: &Message) {
-        if let Some(claim) = message.claim.as_ref().filter(|_| message.to == PULL) {
-            self.connections[claim.connection].has_pulled = true;
-        }
         let is_original = message.crossed.is_empty();
         let streams = self.imports_for(Kind::Stream, message.account, &message.to);
         let services = self.imports_for(Kind::Service, message.account, &message.to);
         let stream = self.stream_for(message.account, &message.to);
         if let Some(role) = self.reserved_for(message.account, &message.to) {
             let sender =
-                message.claim.as_ref().map(|claim| self.connections[claim.connection].peer.role);
-            let is_entitled =
-                [Some(role), Some(Role::Internal)].contains(&sender) && message.stored.is_none();
+                message.claim.as_ref().map(|claim| &self.connections[claim.connection].peer);
+            // Another server asks through the leaf connection of an auth user.
+            let is_entitled = message.stored.is_none()
+                && sender.is_some_and(|peer| match peer.role {
+                    Role::Ordinary => false,
+                    Role::AuthUser => role == Role::AuthUser || peer.leaf.is_some(),
+                    Role::Internal => true,
+                });
             if !self.refuses(Case::CalloutNotEntered, !is_original)
                 && !self.refuses(Case::CalloutPublishRefused, !is_entitled)
             {
