@@ -13,12 +13,15 @@ const ENTRY_BYTES: usize = 96;
 /// The time after which the interest in an inbox has passed a gateway. Upstream: `defaultGatewayRecentSubExpiration`.
 const GATEWAY_DELAY: Duration = Duration::from_secs(2);
 
+/// The time until which a subject needs its gateway's prefix, and the subject with that.
+type Prefixed = (Time, Box<[u8]>);
+
 #[derive(Debug, Default)]
 pub(crate) struct Responses {
     /// The expiry and the remaining uses of each subject that only `allow_responses` permits.
     permitted: SortedMap<Box<[u8]>, (Time, u64)>,
-    /// The expiry and the prefixed form of each subject that the client has seen without a gateway's prefix.
-    of_gateways: SortedMap<Box<[u8]>, (Time, Box<[u8]>)>,
+    /// The subjects that the client has seen without a gateway's prefix.
+    of_gateways: SortedMap<Box<[u8]>, Prefixed>,
     prune_at: usize,
     bytes: usize,
 }

@@ -15,6 +15,7 @@ mod node;
 mod pages;
 mod publish;
 mod requests;
+mod rights;
 mod routes;
 #[cfg(test)]
 mod tests;

@@ -2,7 +2,6 @@
 //!
 //! Invariant: from the call that changes the users until its own result, a connection sends and gets nothing.
 
-use std::mem::replace;
 use std::sync::Arc;
 
 use jetwake::Time;
@@ -108,7 +107,7 @@ impl Router {
             return self.connections.close(id, "Permissions Changed");
         }
         let client = self.connections.client_mut(id);
-        let old = replace(&mut client.policy, Some(Arc::clone(&policy)));
+        let old = client.policy.replace(Arc::clone(&policy));
         client.space = space;
         client.complete_login();
         if has_changed {

@@ -146,7 +146,7 @@ impl Routers {
         }
         let mut router = Router::new(identity, limits, self.dice.bits());
         if let Some(sharing) = &self.sharing {
-            router.set_sharing(&sharing);
+            router.set_sharing(sharing);
         }
         self.routers.insert(machine, router);
     }
