@@ -78,6 +78,7 @@ impl<'a> Envelope<'a> {
     }
 
     /// Whether it is a consumer's message, which shows another subject than the one that it is sent to.
+    #[inline]
     pub(crate) fn is_delivery(&self) -> bool {
         !std::ptr::eq(self.to.0, self.shown.0) && self.to.0 != self.shown.0
     }

@@ -40,7 +40,11 @@ const NO_ECHO: &str = "Not delivered because of no echo";
 pub(crate) struct Scratch {
     /// The entries that match a message.
     pub(crate) entries: Vec<usize>,
+    /// The stream imports that carry it.
+    pub(crate) imports: Vec<usize>,
+    /// The leaf connections and the routes that get it.
     leaves: Vec<ToLeaf>,
+    routes: Vec<ToRoute>,
 }
 
 /// A leaf connection that gets a message for one entry.
@@ -52,6 +56,7 @@ struct ToLeaf {
 }
 
 /// A route that gets a message.
+#[derive(Debug)]
 struct ToRoute {
     id: ConnectionId,
     pass: Pass<'static>,
@@ -65,8 +70,6 @@ struct Transit<'m> {
     message: &'m Cleared<'m>,
     is_received: bool,
     node: Option<Pass<'static>>,
-    routes: Vec<ToRoute>,
-    leaves: Vec<ToLeaf>,
     /// The payload, once connections share it.
     payload: Option<Bytes>,
 }
@@ -94,7 +97,7 @@ impl Forwarding<'_> {
     }
 
     /// Asks the gate about a subscriber of an entry.
-    #[inline]
+    #[inline(always)]
     fn decide(
         &self,
         message: &Cleared<'_>,
@@ -119,14 +122,10 @@ impl Forwarding<'_> {
         }
         let mut entries = take(&mut self.scratch.entries);
         self.table.matching(envelope.space, envelope.to, &mut entries);
-        let mut transit = Transit {
-            message,
-            is_received: false,
-            node: None,
-            routes: Vec::new(),
-            leaves: take(&mut self.scratch.leaves),
-            payload: if let Origin::Server(payload) = origin { payload.cloned() } else { None },
-        };
+        let mut transit = Transit { message, is_received: false, node: None, payload: None };
+        if let Origin::Server(Some(payload)) = origin {
+            transit.payload = Some(payload.clone());
+        }
         let plain =
             entries.partition_point(|entry| self.table.entries[*entry].key.queue.is_empty());
         // A message that comes back, or comes again, is only for its queue groups.
@@ -137,7 +136,7 @@ impl Forwarding<'_> {
         }
         self.give_to_groups(&entries[plain..], &mut transit);
         self.scratch.entries = entries;
-        self.complete(transit)
+        self.complete(&mut transit)
     }
 
     /// Keeps JetStream's copy of a local connection's message if a hold covers it. Returns whether one does.
@@ -158,13 +157,13 @@ impl Forwarding<'_> {
     }
 
     /// Writes the copies for the leaf connections, the node and the routes. Returns whether there is a receiver.
-    fn complete(&mut self, mut transit: Transit<'_>) -> bool {
+    #[inline(always)]
+    fn complete(&mut self, transit: &mut Transit<'_>) -> bool {
         let message = transit.message;
         let envelope = message.envelope();
-        if !transit.leaves.is_empty() {
-            self.send_to_leaves(&mut transit);
+        if !self.scratch.leaves.is_empty() {
+            self.send_to_leaves(transit);
         }
-        self.scratch.leaves = take(&mut transit.leaves);
         if let Some(pass) = &transit.node {
             self.write_to_node(pass, message);
         }
@@ -178,30 +177,40 @@ impl Forwarding<'_> {
             let ids = self.connections.route_ids();
             for id in ids.filter(|id| !self.connections.is_overfull(*id, envelope.space)) {
                 if let Ok(pass) = self.gate().decide(message, Receiver::Route(id), b"") {
-                    transit.routes.push(ToRoute { id, pass, queues: Vec::new() });
+                    self.scratch.routes.push(ToRoute { id, pass, queues: Vec::new() });
                 }
             }
         }
-        if !transit.routes.is_empty()
-            && let Some(client) = message.origin().connection()
-            && self.pulls.note(self.connections.now(), client, envelope)
-        {
-            self.connections.memory.count_pulls(self.pulls.bytes());
-        }
-        for ToRoute { pass, queues, .. } in &transit.routes {
-            self.write_to_route(pass, message, queues);
+        if !self.scratch.routes.is_empty() {
+            self.send_to_routes(message);
         }
         transit.is_received
     }
 
+    fn send_to_routes(&mut self, message: &Cleared<'_>) {
+        if let Some(client) = message.origin().connection()
+            && self.pulls.note(self.connections.now(), client, message.envelope())
+        {
+            self.connections.memory.count_pulls(self.pulls.bytes());
+        }
+        let mut chosen = take(&mut self.scratch.routes);
+        for ToRoute { pass, queues, .. } in &chosen {
+            self.write_to_route(pass, message, queues);
+        }
+        chosen.clear();
+        self.scratch.routes = chosen;
+    }
+
     /// Sends each chosen leaf connection one copy, with its queue groups.
     fn send_to_leaves(&mut self, transit: &mut Transit<'_>) {
-        let mut chosen = take(&mut transit.leaves);
+        let mut chosen = take(&mut self.scratch.leaves);
         chosen.sort_unstable_by_key(|leaf| (leaf.id, leaf.entry));
         for entries in chosen.chunk_by(|one, other| one.id == other.id) {
+            let mut queues = Vec::new();
             let names = entries.iter().map(|leaf| &self.table.entries[leaf.entry].key.queue);
-            let names = names.filter(|name| !name.is_empty());
-            let queues: Vec<u8> = names.flat_map(|name| name.iter().chain(b" ")).copied().collect();
+            for name in names.filter(|name| !name.is_empty()) {
+                queues.extend(name.iter().chain(b" "));
+            }
             self.prepare_copy(entries[0].id, transit);
             self.write_to_leaf(
                 &entries[0].pass,
@@ -211,10 +220,11 @@ impl Forwarding<'_> {
             );
         }
         chosen.clear();
-        transit.leaves = chosen;
+        self.scratch.leaves = chosen;
     }
 
     /// Serves the subscribers of an entry without a queue group.
+    #[inline(always)]
     fn give_to_all(&mut self, entry: usize, transit: &mut Transit<'_>) {
         let message = transit.message;
         if self.table.entries[entry].node {
@@ -244,7 +254,7 @@ impl Forwarding<'_> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn offer(&mut self, receiver: Receiver<'static>, entry: usize, transit: &mut Transit<'_>) {
         if let Ok(pass) = self.decide(transit.message, receiver, entry) {
             self.give(pass, entry, transit);
@@ -263,6 +273,7 @@ impl Forwarding<'_> {
         }
     }
 
+    #[inline]
     fn trace_subscriber(&mut self, id: usize, error: &str) {
         if let Some(trace) = &mut self.traces.current {
             let subscription = &self.table.subscriptions[id];
@@ -272,6 +283,7 @@ impl Forwarding<'_> {
     }
 
     /// Writes a message to a client, or notes another receiver for [`complete`](Self::complete).
+    #[inline(always)]
     fn give(&mut self, pass: Pass<'static>, entry: usize, transit: &mut Transit<'_>) {
         transit.is_received = true;
         let id = match pass.receiver() {
@@ -286,7 +298,7 @@ impl Forwarding<'_> {
                 id
             }
             Receiver::Leaf(id) => {
-                transit.leaves.push(ToLeaf { id, entry, pass });
+                self.scratch.leaves.push(ToLeaf { id, entry, pass });
                 id
             }
             Receiver::Route(id) | Receiver::SpokesOfRoute(id, _) => {
@@ -311,17 +323,17 @@ impl Forwarding<'_> {
         id: ConnectionId,
         pass: Pass<'static>,
         entry: usize,
-        transit: &mut Transit<'_>,
+        transit: &Transit<'_>,
     ) {
         let Envelope { space, audience, .. } = *transit.message.envelope();
-        let known = transit.routes.iter().position(|route| route.id == id);
+        let known = self.scratch.routes.iter().position(|route| route.id == id);
         let position = known.unwrap_or_else(|| {
-            transit.routes.push(ToRoute { id, pass, queues: Vec::new() });
-            transit.routes.len() - 1
+            self.scratch.routes.push(ToRoute { id, pass, queues: Vec::new() });
+            self.scratch.routes.len() - 1
         });
         let entry = &self.table.entries[entry];
         if !entry.key.queue.is_empty() {
-            transit.routes[position].queues.extend(entry.key.queue.iter().chain(b" "));
+            self.scratch.routes[position].queues.extend(entry.key.queue.iter().chain(b" "));
         }
         let is_full =
             self.connections[id].as_route().is_some_and(|route| route.full.contains(&space));

@@ -30,7 +30,7 @@ use crate::leaves::{ClusterId, Leaf};
 use crate::pulls::Pulls;
 use crate::replies::OpenRequest;
 use crate::subjects::{
-    CALLOUT_REQUEST, CALLOUT_RESPONSE, is_for_jetstream, without_domain, without_gateway,
+    API, CALLOUT_REQUEST, CALLOUT_RESPONSE, is_for_jetstream, without_domain, without_gateway,
 };
 use crate::table::Table;
 use crate::{Client, ConnectionId, Identity, Role, SharingKind};
@@ -106,7 +106,7 @@ const fn require(condition: bool, refusal: Refusal) -> Result<(), Refusal> {
 
 impl<'a> Gate<'a> {
     /// Decides whether a message may reach a receiver that subscribes in this queue group, or in none.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn decide<'r>(
         &self,
         message: &Cleared<'_>,
@@ -172,45 +172,45 @@ impl<'a> Gate<'a> {
     }
 
     /// The message as it is in the account that a pass lets it enter. Returns `None` for any other pass.
+    #[inline(always)]
     pub(crate) fn enter<'m>(
         &self,
         pass: Pass<'m>,
         message: &'m Cleared<'m>,
     ) -> Option<Cleared<'m>> {
         let Pass { receiver, space } = pass;
-        let mut entered = *message;
         let (to, way) = match receiver {
             Receiver::Import(bridge, to) => (to, Way::Import(bridge)),
             Receiver::Requester(request) => (request.reply(), Way::Response(request)),
             Receiver::OperatorApi(_) => {
-                entered.envelope.space = space;
-                entered.envelope.audience = Audience::Nodes;
-                return Some(entered);
+                let envelope = Envelope { space, audience: Audience::Nodes, ..message.envelope };
+                return Some(Cleared { envelope, ..*message });
             }
             _ => return None,
         };
+        let is_response = matches!(way, Way::Response(_));
         let is_stream =
             matches!(way, Way::Import(bridge) if bridge.grant.kind == SharingKind::Stream);
-        let is_storable = !(is_stream && is_for_jetstream(&to));
-        entered.envelope = message.envelope.moved(space, to);
-        entered.envelope.audience = match is_storable {
-            true => self.audience(space, to, Role::Application),
-            false => Audience::Clients,
+        let audience = match is_stream && is_for_jetstream(&to) {
+            true => Audience::Clients,
+            false => self.audience(space, to, Role::Application),
         };
-        entered.provenance = message.provenance.after_import(is_stream);
-        entered.step = Some(Step { from: message, way });
-        if let Way::Response(_) = way {
-            entered.is_on_behalf = true;
-            entered.requester = None;
-            // Only this server knows the way back, so no other has a copy.
-            entered.provenance.is_confined = false;
-        }
-        // The other server has served only the receivers in the account of the response.
-        if let Origin::Route(..) = message.origin {
-            entered.origin = Origin::Server(None);
-            entered.provenance = Provenance::default();
-        }
-        Some(entered)
+        let (origin, mut provenance) = match message.origin {
+            // The other server has served only the receivers in the account of the response.
+            Origin::Route(..) => (Origin::Server(None), Provenance::default()),
+            origin => (origin, message.provenance.after_import(is_stream)),
+        };
+        // Only this server knows a response's way back, so no other has a copy.
+        provenance.is_confined &= !is_response;
+        Some(Cleared {
+            envelope: Envelope { audience, ..message.envelope.moved(space, to) },
+            origin,
+            provenance,
+            requester: message.requester.filter(|_| !is_response),
+            is_on_behalf: message.is_on_behalf || is_response,
+            is_confidential: message.is_confidential,
+            step: Some(Step { from: message, way }),
+        })
     }
 
     /// The checks that clients and leaf connections have in common.
@@ -255,7 +255,7 @@ impl<'a> Gate<'a> {
     /// The subscribers that may get what a sender with this role publishes.
     #[inline]
     fn audience(&self, space: Space, to: RoutingSubject<'_>, role: Role) -> Audience {
-        let may_direct = role == Role::Unrestricted || !needs_operator(&to);
+        let may_direct = !to.starts_with(API) || role == Role::Unrestricted || !needs_operator(&to);
         match self.accounts.has_jetstream(space) && may_direct {
             true => Audience::All,
             false => Audience::Clients,
@@ -274,7 +274,7 @@ impl<'a> Gate<'a> {
     #[inline]
     fn is_reserved(&self, envelope: &Envelope<'_>) -> bool {
         self.is_of_callout(envelope.space, &envelope.to)
-            || self.is_of_callout(envelope.space, envelope.shown.text())
+            || envelope.is_delivery() && self.is_of_callout(envelope.space, envelope.shown.text())
     }
 
     /// Whether a client may subscribe to a filter. If a part of that is denied, each message is checked.
@@ -296,6 +296,7 @@ impl Client {
     }
 
     /// Whether the permissions and the border let a subject leave over a leaf connection.
+    #[inline]
     fn may_take(&self, leaf: &Leaf, to: RoutingSubject<'_>, queue: &[u8]) -> bool {
         let subject = without_gateway(&to);
         self.policy.as_ref().is_some_and(|policy| policy.allows_delivery(subject, queue))

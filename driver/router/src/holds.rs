@@ -140,9 +140,10 @@ impl Holds {
     /// The hold that must keep a message.
     #[inline]
     pub(crate) fn covering(&self, message: &Envelope<'_>) -> Option<HoldNumber> {
-        if self.all.is_empty() {
-            return None;
-        }
+        if self.all.is_empty() { None } else { self.find_covering(message) }
+    }
+
+    fn find_covering(&self, message: &Envelope<'_>) -> Option<HoldNumber> {
         let mut oldest = None;
         self.filters.get(&message.space)?.matching(&message.to, &mut |numbers| {
             oldest = numbers.first().copied().into_iter().chain(oldest).min();

@@ -1,5 +1,6 @@
 //! The [imports and mappings](crate::Sharing) that a router applies, by the accounts that they concern.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -38,10 +39,10 @@ impl Bridge {
     }
 
     /// The subject that a message gets in the account that it enters, before any mapping there.
-    pub(crate) fn rename(&self, subject: RoutingSubject<'_>) -> Vec<u8> {
+    pub(crate) fn rename<'a>(&self, subject: RoutingSubject<'a>) -> Cow<'a, [u8]> {
         match self.grant.kind {
-            SharingKind::Stream => self.grant.rename.to_local(&subject),
-            SharingKind::Service => self.grant.rename.to_remote(&subject),
+            SharingKind::Stream => self.grant.rename.to_local(subject.0),
+            SharingKind::Service => self.grant.rename.to_remote(subject.0),
         }
     }
 }

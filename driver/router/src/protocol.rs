@@ -273,11 +273,9 @@ pub(crate) fn write_sizes(out: &mut Vec<u8>, message: &Message<'_>) {
     out.extend_from_slice(header);
 }
 
+#[inline]
 fn write_number(out: &mut Vec<u8>, number: usize) {
-    if number >= 10 {
-        write_number(out, number / 10);
-    }
-    out.push(b'0' + (number % 10) as u8);
+    out.extend_from_slice(number.format_into(&mut core::fmt::NumBuffer::new()).as_bytes());
 }
 
 /// The options of a client's `CONNECT`.

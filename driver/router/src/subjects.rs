@@ -36,7 +36,10 @@ pub(crate) fn without_gateway(mut subject: &[u8]) -> &[u8] {
 }
 
 pub(crate) fn has_empty_token(subject: &[u8]) -> bool {
-    subject.split(|byte| *byte == b'.').any(<[u8]>::is_empty)
+    let is_dot = |end: Option<&u8>| end.is_none_or(|byte| *byte == b'.');
+    is_dot(subject.first())
+        || is_dot(subject.last())
+        || subject.array_windows().any(|pair| pair == b"..")
 }
 
 pub(crate) fn is_of_bucket(subject: &[u8]) -> bool {

@@ -38,7 +38,11 @@ pub(crate) struct TraceOptions<'a> {
 }
 
 impl<'a> TraceOptions<'a> {
+    #[inline]
     pub(crate) fn of(header: &'a [u8]) -> Option<Self> {
+        if header.is_empty() {
+            return None;
+        }
         let field = |name| header_field(header, name).map(<[u8]>::trim_ascii);
         let destination = field(DESTINATION).filter(|it| *it != DISABLED)?;
         let only = field(ONLY).unwrap_or_default();

@@ -106,6 +106,7 @@ impl Forwarding<'_> {
 
     /// The header for the other side, if that differs from the message's own. Fails for a dry run that the other
     /// side would deliver.
+    #[inline]
     fn header_for_leaf(
         &mut self,
         id: ConnectionId,
@@ -152,6 +153,7 @@ impl Forwarding<'_> {
     }
 
     /// Writes a message to a route, whose server serves these queue groups.
+    #[inline]
     pub(super) fn write_to_route(&mut self, pass: &Pass<'_>, message: &Cleared<'_>, queues: &[u8]) {
         let (Receiver::Route(id) | Receiver::SpokesOfRoute(id, _)) = pass.receiver() else {
             return;

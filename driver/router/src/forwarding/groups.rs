@@ -36,7 +36,10 @@ impl Forwarding<'_> {
     #[inline]
     pub(super) fn give_to_groups(&mut self, mut entries: &[usize], transit: &mut Transit<'_>) {
         if let Origin::Route(from, order) = transit.message.origin() {
-            return self.give_to_named_groups(entries, from, order, transit);
+            if !order.queues.is_empty() {
+                self.give_to_named_groups(entries, from, order, transit);
+            }
+            return;
         }
         while let Some(first) = entries.first() {
             let queue = |entry: &usize| &self.table.entries[*entry].key.queue;

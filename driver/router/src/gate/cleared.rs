@@ -137,6 +137,7 @@ pub(crate) struct Cleared<'a> {
 }
 
 impl<'a> Cleared<'a> {
+    #[inline(always)]
     pub(super) fn new(envelope: Envelope<'a>, origin: Origin<'a>) -> Self {
         Self {
             envelope,

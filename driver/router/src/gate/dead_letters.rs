@@ -30,6 +30,7 @@ fn dead_letter_subjects(json: &[u8]) -> Vec<Option<String>> {
 }
 
 /// If a message asks for a consumer, the first of its dead-letter subjects that its sender may not use.
+#[inline]
 pub(crate) fn denied_dead_letter(
     message: &Envelope<'_>,
     mut is_allowed: impl FnMut(&[u8]) -> bool,

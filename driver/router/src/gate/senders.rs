@@ -1,4 +1,6 @@
 //! Checks the right of each kind of sender. Upstream: `processInboundClientMsg` and `processInboundLeafMsg`.
+//!
+//! A [`Cleared`] is large. The functions on each message's way are inlined, so that it is built once, in place.
 
 use bytes::Bytes;
 use jetwake::subject::{TICKET, split_delivery};
@@ -44,7 +46,7 @@ pub(crate) struct Accepted<'m> {
 
 impl Gate<'_> {
     /// Checks a client's message. As in nats-server, the permissions apply to its mapped subject.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn clear_publish<'m>(
         &self,
         id: ConnectionId,
@@ -66,12 +68,14 @@ impl Gate<'_> {
             }
         }
         let envelope = Envelope::new(client.space, message);
-        let message = self.clear_of_connection(id, envelope, is_response)?;
+        let is_confidential = self.check_sender(id, client, &envelope)?;
+        let message = self.of_connection(id, envelope, is_response, is_confidential);
         Ok(Accepted { message, is_response })
     }
 
     /// Checks a message from a leaf connection, which has the subject `to` after the mappings and without a domain.
     /// The permissions apply to the subject on the wire, because the other side checks that too.
+    #[inline(always)]
     pub(crate) fn clear_leaf_message<'m>(
         &self,
         id: ConnectionId,
@@ -97,21 +101,18 @@ impl Gate<'_> {
             return Err(Denial::Reply);
         }
         let mut envelope = Envelope::new(client.space, Message { subject: to.0, ..wire });
-        let delivery =
-            split_delivery(without_gateway(wire.reply)).filter(|_| !is_for_jetstream(&to));
+        let delivery = Some(without_gateway(wire.reply))
+            .filter(|reply| reply.starts_with(ACK) && !is_for_jetstream(&to))
+            .and_then(split_delivery);
         if let Some((ack, stored)) = delivery {
             envelope.reply = ack;
             envelope.shown = ShownSubject::new(stored);
         }
-        let mut message = self.clear_of_connection(id, envelope, is_response)?;
-        if delivery.is_some() {
-            message.is_on_behalf = true;
-            message.requester = None;
-        }
+        let is_confidential = self.check_sender(id, client, &envelope)?;
         // The other side has chosen this server for the whole cluster.
         let is_only_copy = without_domain(&self.identity.domain, wire.subject).is_some()
             && words(queues.unwrap_or_default()).any(|queue| queue == SYSTEM_QUEUE);
-        message.provenance = Provenance {
+        let provenance = Provenance {
             cluster: leaf.origin,
             is_from_leaf: true,
             barred_hubs: BarredHubs::None,
@@ -123,45 +124,65 @@ impl Gate<'_> {
             is_confined: leaf.is_spoke && !is_only_copy,
             queues,
         };
+        let own = self.of_connection(id, envelope, is_response, is_confidential);
+        let message = Cleared {
+            provenance,
+            requester: own.requester.filter(|_| delivery.is_none()),
+            is_on_behalf: own.is_on_behalf || delivery.is_some(),
+            ..own
+        };
         Ok(Accepted { message, is_response })
     }
 
-    /// The checks that clients and leaf connections have in common.
-    #[inline]
-    fn clear_of_connection<'m>(
+    /// The checks that clients and leaf connections have in common. Returns whether the message is a callout's.
+    #[inline(always)]
+    fn check_sender(
         &self,
         id: ConnectionId,
-        mut envelope: Envelope<'m>,
-        is_response: bool,
-    ) -> Result<Cleared<'m>, Denial> {
-        let client = self.connections.client(id);
+        client: &Client,
+        envelope: &Envelope<'_>,
+    ) -> Result<bool, Denial> {
         // The server's own request is protected even before the router has learned of the callout.
         let is_request = without_gateway(&envelope.to) == CALLOUT_REQUEST;
-        let is_confidential = self.is_reserved(&envelope) || is_request && client.is_internal();
-        let may_send = match is_request {
+        let is_confidential = self.is_reserved(envelope) || is_request && client.is_internal();
+        if is_confidential {
             // The server behind a leaf connection may ask the same service.
-            true => {
-                client.is_internal() || client.leaf.is_some() && client.takes_part_in_callouts()
+            let is_server = client.is_internal() || client.leaf.is_some();
+            if !client.takes_part_in_callouts()
+                || is_request && !is_server
+                || envelope.is_delivery()
+            {
+                return Err(Denial::Reserved);
             }
-            false => client.takes_part_in_callouts(),
+        }
+        match denied_dead_letter(envelope, |to| self.may_name(id, to)) {
+            Some(description) => Err(Denial::DeadLetter(description)),
+            None => Ok(is_confidential),
+        }
+    }
+
+    /// Clears a connection's message that has passed its checks.
+    #[inline(always)]
+    fn of_connection<'m>(
+        &self,
+        id: ConnectionId,
+        envelope: Envelope<'m>,
+        is_response: bool,
+        is_confidential: bool,
+    ) -> Cleared<'m> {
+        let client = self.connections.client(id);
+        let audience = match is_confidential {
+            true => Audience::Clients,
+            false => self.audience(envelope.space, envelope.to, client.role()),
         };
-        if is_confidential && (!may_send || envelope.is_delivery()) {
-            return Err(Denial::Reserved);
-        }
-        if let Some(description) = denied_dead_letter(&envelope, |to| self.may_name(id, to)) {
-            return Err(Denial::DeadLetter(description));
-        }
-        if !is_confidential {
-            envelope.audience = self.audience(envelope.space, envelope.to, client.role());
-        }
         let origin =
             Origin::Connection { key: self.connections.key(id), has_echo: client.connect.echo };
-        Ok(Cleared {
+        Cleared {
             requester: Some(id),
             is_on_behalf: is_response && !is_ack(&envelope.to),
             is_confidential,
-            ..Cleared::new(envelope, origin)
-        })
+            ..Cleared::new(Envelope { audience, ..envelope }, origin)
+        }
     }
 
     /// Whether a stream or another account would get a message to this subject.
@@ -236,7 +257,7 @@ impl Gate<'_> {
     }
 
     /// Clears a message whose sender another server has checked.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn clear_routed<'m>(
         &self,
         route: ConnectionId,

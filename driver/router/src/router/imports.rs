@@ -9,6 +9,8 @@
 //! * JetStream's API takes only the requests that their sender has made itself: no response, delivery or
 //!   republished message crosses into it.
 
+use std::mem::take;
+
 use jetwake::subject::{AFTER_PUBLISHES, matches, needs_operator};
 use serde_json::json;
 
@@ -61,6 +63,7 @@ impl Router {
     }
 
     /// The message in the other account, if the gate lets it go there.
+    #[inline(always)]
     pub(super) fn enter<'m>(
         &self,
         message: &'m Cleared<'m>,
@@ -78,17 +81,20 @@ impl Router {
         }
         self.table.matching(space, to, &mut self.scratch.entries);
         let mut is_received = false;
-        for position in self.shadows.imports_of(&self.scratch.entries) {
+        let mut positions = take(&mut self.scratch.imports);
+        self.shadows.imports_of(&self.scratch.entries, &mut positions);
+        for &position in &positions {
             let bridge = self.imports.bridge(position).clone();
             let local = bridge.rename(to);
             if let Some(entered) =
-                self.enter(message, Receiver::Import(&bridge, RoutingSubject(&local)))
+                &self.enter(message, Receiver::Import(&bridge, RoutingSubject(&local)))
             {
                 let crossing =
                     Crossing { from: space, service: None, allows_trace: bridge.grant.allow_trace };
-                is_received |= self.traced(crossing, &entered, Self::offer);
+                is_received |= self.traced(crossing, entered, Self::offer);
             }
         }
+        self.scratch.imports = positions;
         is_received
     }
 
@@ -111,8 +117,8 @@ impl Router {
         let published = message.envelope();
         let exported = bridge.rename(published.to);
         let to = match self.map(*exporter, &exported) {
-            None => without_domain(&self.identity.domain, &exported).unwrap_or(exported),
-            Some(Mapped::To(mapped)) => mapped,
+            None => without_domain(&self.identity.domain, &exported).map_or(exported, Into::into),
+            Some(Mapped::To(mapped)) => mapped.into(),
             Some(Mapped::Dropped) => return false,
             Some(Mapped::TooLong) => {
                 self.connections.counters.denials += 1;

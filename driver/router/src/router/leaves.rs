@@ -170,11 +170,11 @@ impl Router {
         };
         // The other side knows only the source of a mapping, and so none of the queue groups behind it.
         let queues = Some(queues).filter(|queues| mapped.is_none() || !queues.is_empty());
-        let Accepted { message, is_response } =
-            match self.gate().clear_leaf_message(id, wire, RoutingSubject(to), queues) {
-                Ok(accepted) => accepted,
-                Err(denial) => return self.refuse_from_leaf(id, &wire, denial),
-            };
+        let verdict = self.gate().clear_leaf_message(id, wire, RoutingSubject(to), queues);
+        let (message, is_response) = match verdict {
+            Ok(Accepted { ref message, is_response }) => (message, is_response),
+            Err(denial) => return self.refuse_from_leaf(id, &wire, denial),
+        };
         if is_response {
             self.connections.client_mut(id).responses.count(wire.subject);
         }
@@ -185,7 +185,7 @@ impl Router {
             }
         }
         match mapped {
-            None | Some(Mapped::To(_)) => self.dispatch(id, &message),
+            None | Some(Mapped::To(_)) => self.dispatch(id, message),
             Some(Mapped::Dropped) => {}
             Some(Mapped::TooLong) => {
                 self.connections.note_denial(&self.accounts, id, || too_long(wire.subject))

@@ -89,12 +89,12 @@ impl Router {
     #[inline]
     fn clear_and_publish(&mut self, id: ConnectionId, message: Message<'_>) {
         match self.gate().clear_publish(id, message) {
-            Ok(Accepted { message: cleared, is_response }) => {
+            Ok(Accepted { message: ref cleared, is_response }) => {
                 if is_response {
                     self.connections.client_mut(id).responses.count(message.subject);
                 }
                 match self.subject_for_gateway(id, message.subject) {
-                    None => self.publish(id, &cleared),
+                    None => self.publish(id, cleared),
                     Some(prefixed) => self.publish(id, &cleared.through_gateway(&prefixed)),
                 }
             }

@@ -148,10 +148,13 @@ impl Router {
             // A node of 0.2.0 sends a dry run like any message, and has not checked its destination.
             return;
         }
-        if let Some(message) = self.gate().clear_routed(id, envelope, order) {
-            self.forwarding().forward(&message);
-            if order.leg == Leg::First && envelope.audience != Audience::Nodes {
-                self.respond_across(&message);
+        if let Some(message) = &self.gate().clear_routed(id, envelope, order) {
+            self.forwarding().forward(message);
+            if order.leg == Leg::First
+                && envelope.audience != Audience::Nodes
+                && !self.replies.is_empty()
+            {
+                self.respond_across(message);
             }
         }
         self.end_trace();

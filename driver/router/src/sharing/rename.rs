@@ -1,5 +1,7 @@
 //! Translates the subjects of an import between its two accounts.
 
+use std::borrow::Cow;
+
 use super::{SharingKind, check_subject};
 
 /// An import's filter in the exporter, which is *remote*, and the one in the importer, which is *local*.
@@ -53,7 +55,7 @@ impl Pattern {
     }
 
     /// Gives this pattern the wildcard tokens of a subject that matches `other`.
-    fn fill(&self, other: &Self, subject: &[u8]) -> Vec<u8> {
+    fn fill<'a>(&self, other: &Self, subject: &'a [u8]) -> Cow<'a, [u8]> {
         if self.filter == other.filter && self.origins == other.origins && self.origins.is_sorted()
         {
             return subject.into();
@@ -70,7 +72,7 @@ impl Pattern {
             out.push(b'.');
         }
         out.pop();
-        out
+        out.into()
     }
 }
 
@@ -120,18 +122,18 @@ impl Rename {
     }
 
     /// The importer's name for a subject that matches the remote filter.
-    pub(crate) fn to_local(&self, subject: &[u8]) -> Vec<u8> {
+    pub(crate) fn to_local<'a>(&self, subject: &'a [u8]) -> Cow<'a, [u8]> {
         self.local.fill(&self.remote, subject)
     }
 
     /// The exporter's name for a subject that matches the local filter.
-    pub(crate) fn to_remote(&self, subject: &[u8]) -> Vec<u8> {
+    pub(crate) fn to_remote<'a>(&self, subject: &'a [u8]) -> Cow<'a, [u8]> {
         self.remote.fill(&self.local, subject)
     }
 
     /// The exporter's name for the part of a filter that the import covers, if there is one.
     pub(crate) fn remote_part(&self, filter: &[u8]) -> Option<Vec<u8>> {
-        intersection(self.local().as_bytes(), filter).map(|part| self.to_remote(&part))
+        intersection(self.local().as_bytes(), filter).map(|part| self.to_remote(&part).into_owned())
     }
 }
 
@@ -188,7 +190,7 @@ mod tests {
             assert!(Rename::new(SharingKind::Stream, remote, to).is_err(), "{remote} {to}");
         }
         let many = Rename::new(SharingKind::Service, "a", "b.*.>").unwrap();
-        assert_eq!(many.to_remote(b"b.1.2"), b"a");
+        assert_eq!(many.to_remote(b"b.1.2"), &b"a"[..]);
     }
 
     #[test]

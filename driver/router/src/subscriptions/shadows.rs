@@ -46,13 +46,15 @@ impl Shadows {
         of(&self.by_original, original).map(|(_, shadow)| shadow).collect()
     }
 
-    /// The positions of the stream imports that have a subscriber for one of these entries of their exporter.
-    pub(crate) fn imports_of(&self, entries: &[usize]) -> Vec<usize> {
-        let links = entries.iter().flat_map(|shadow| of(&self.by_shadow, *shadow));
-        let mut imports: Vec<_> = links.map(|(import, _)| import).collect();
-        imports.sort_unstable();
-        imports.dedup();
-        imports
+    /// Replaces `found` with the positions of the stream imports that have a subscriber for one of these entries of
+    /// their exporter.
+    pub(crate) fn imports_of(&self, entries: &[usize], found: &mut Vec<usize>) {
+        found.clear();
+        for shadow in entries {
+            found.extend(of(&self.by_shadow, *shadow).map(|(import, _)| import));
+        }
+        found.sort_unstable();
+        found.dedup();
     }
 
     fn link(&mut self, original: usize, import: usize, shadow: usize) {
