@@ -5,6 +5,7 @@
 
 use std::fmt;
 
+use jetwake_router::repair_json;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
@@ -20,7 +21,7 @@ pub(crate) struct Document(Value);
 
 impl Document {
     pub(crate) fn parse(json: &[u8]) -> Result<Self> {
-        match serde_json::from_str(&String::from_utf8_lossy(json)) {
+        match serde_json::from_str(&repair_json(json)) {
             Ok(Self(value)) if !value.is_object() => Err(Refusal::new("expected a JSON object")),
             parsed => parsed.map_err(|error| Refusal::new(format!("invalid JSON: {error}"))),
         }

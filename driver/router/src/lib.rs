@@ -76,7 +76,7 @@ pub use client::Client;
 pub use connection::{Connection, ConnectionId, Counters, Traffic};
 pub use leaves::{Greeting, Leaf, LeafSettings, Remote};
 pub use listener::Listener;
-pub use protocol::Connect;
+pub use protocol::{Connect, repair_json};
 pub use requests::Request;
 pub use router::Router;
 pub use sharing::{

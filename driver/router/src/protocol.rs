@@ -320,7 +320,7 @@ impl Connect {
 
     /// Reads the options as Go does: keys in any case, `null` for a default, and broken characters replaced.
     pub(crate) fn parse(json: &[u8]) -> Option<Self> {
-        let json = without_lone_surrogates(&String::from_utf8_lossy(json));
+        let json = repair_json(json);
         let fields: Map<String, Value> = serde_json::from_str(&json).ok()?;
         let fields = fields.into_iter().filter(|(_, value)| !value.is_null());
         serde_json::from_value(fields.map(|(key, value)| (key.to_lowercase(), value)).collect())
@@ -328,7 +328,11 @@ impl Connect {
     }
 }
 
-fn without_lone_surrogates(mut json: &str) -> String {
+/// JSON in which each broken character, and each half of a surrogate pair, is replaced as Go does.
+#[doc(hidden)]
+pub fn repair_json(json: &[u8]) -> String {
+    let text = String::from_utf8_lossy(json);
+    let mut json = &*text;
     let unit = |text: &str| u16::from_str_radix(text.strip_prefix("\\u")?.get(..4)?, 16).ok();
     let mut out = String::new();
     while let Some(start) = json.find('\\') {

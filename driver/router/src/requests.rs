@@ -12,8 +12,7 @@ const MAX_REQUESTS: usize = 64;
 const MAX_SYSTEM_REQUESTS: usize = 1024;
 /// Maximum bytes of a request's payload.
 const MAX_REQUEST_BYTES: usize = 8192;
-/// The prefix of an account's request about itself between servers. A server of 0.2.0 takes the
-/// fourth token for another server's ID, and so ignores the request.
+/// The prefix of an account's request about itself between servers.
 pub(crate) const OWN: &str = "$SYS.REQ.OWN.ACCOUNT.";
 
 /// A request below `$SYS.REQ`. Every node receives it.

@@ -271,7 +271,7 @@ impl Delivery {
         }
     }
 
-    /// Ends the pulls of a client whose rights have changed.
+    /// Ends the pulls of a client that has lost the right to them.
     pub(super) fn revoke_pulls(&mut self, groups: &mut Groups, link: &mut Link, puller: u64) {
         let concerned =
             self.dispatchers.iter().filter(|(_, dispatcher)| dispatcher.pulls.has_any_of(puller));

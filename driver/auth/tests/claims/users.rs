@@ -47,6 +47,13 @@ fn a_user_that_breaks_a_rule_is_refused() {
 }
 
 #[test]
+fn half_of_a_surrogate_pair_is_read_as_a_replacement_character() {
+    let login = Login::new();
+    let claims = login.user(&json!({ "name": "a@" })).to_string().replace('@', r"\ud800");
+    assert_eq!(login.judge_jwt(&issuer().issue(claims.as_bytes())).unwrap().name, "a\u{fffd}");
+}
+
+#[test]
 fn a_client_must_come_from_a_listed_network() {
     let admits = |host: &str, src: Value| {
         let login = Login::with(None, Applicant { host: host.parse().ok(), ..Default::default() });

@@ -53,7 +53,7 @@ pub(crate) enum Obstacle {
     Denied,
     /// An import that it has crossed is gone, or its account no longer takes it.
     NoWay,
-    /// It is a pull of a client whose rights have changed.
+    /// It is a pull whose client has lost the right to it.
     RevokedPull,
 }
 

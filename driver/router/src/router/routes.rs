@@ -11,7 +11,6 @@ use crate::frame::{Frame, Leg, Order};
 use crate::protocol::{Parsed, Violation};
 use crate::route::Addresses;
 use crate::table::Key;
-use crate::trace::TraceOptions;
 use crate::{Barrier, ConnectionId};
 
 fn text(bytes: &[u8]) -> String {
@@ -144,9 +143,6 @@ impl Router {
         if !order.hop.is_empty() {
             let now = self.connections.now();
             self.traces.begin(now, &self.accounts, &self.connections[id], &envelope, order.hop);
-        } else if TraceOptions::of(envelope.header).is_some_and(|options| options.is_dry_run) {
-            // A node of 0.2.0 sends a dry run like any message, and has not checked its destination.
-            return;
         }
         if let Some(message) = &self.gate().clear_routed(id, envelope, order) {
             self.forwarding().forward(message);

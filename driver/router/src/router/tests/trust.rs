@@ -3,9 +3,6 @@
 use serde_json::Value;
 
 use super::*;
-use crate::envelope::Envelope;
-use crate::frame::{Frame, Leg, Order};
-use crate::protocol::Message;
 
 fn restricted() -> User {
     let mut user = User { name: "app".into(), ..User::default() };
@@ -68,24 +65,6 @@ fn each_server_reports_a_trace_and_a_dry_run_delivers_nothing() {
         let reports: Vec<Value> = output.split('|').flat_map(serde_json::from_str).collect();
         assert_eq!((reports.len(), &reports[0]["hops"]), (3, &2.into()), "{output}");
         assert_eq!(subscribers.map(|it| mesh.read(it).is_empty()), [is_dry_run; 3]);
-    }
-}
-
-#[test]
-fn a_dry_run_from_a_server_of_the_previous_release_delivers_nothing() {
-    let mut mesh = Mesh::open(2);
-    let (subscriber, [_, route]) = (mesh.client(0, "SUB a 1|"), mesh.routes[0]);
-    for is_dry_run in [false, true] {
-        let header =
-            format!("NATS/1.0\r\nNats-Trace-Dest: t\r\nNats-Trace-Only: {is_dry_run}\r\n\r\n");
-        let message =
-            Message { subject: b"a", reply: b"", header: header.as_bytes(), payload: b"" };
-        let (router, mut frame) = (&mut mesh.routers[0], Vec::new());
-        let space = router.accounts.served(0).unwrap();
-        Frame::Message(Envelope::new(space, message), Order::new(Leg::First))
-            .write(&router.accounts, &mut frame);
-        router.receive(NOW, route.1, &frame);
-        assert_eq!(mesh.read(subscriber).is_empty(), is_dry_run);
     }
 }
 
