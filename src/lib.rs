@@ -236,3 +236,5 @@ pub use crate::{
 pub use internal::filter_tree::FilterTree;
 #[doc(hidden)]
 pub use internal::{budget, context, outbox, pace, random, sorted, usage};
+#[doc(hidden)]
+pub use jetstream::refusal_without_jetstream;

@@ -146,7 +146,7 @@ pub enum ClientEvent {
     /// Whether the global account has JetStream only while the meta group has a stream of it. Without one,
     /// its API requests get error 10039, except those of operators and of an [import](Self::Importing).
     GlobalNeedsStream(bool),
-    /// Ends the waiting pulls whose header `Jetwake-Puller` has this number, because their client has lost
-    /// the right to them. Each gets the status after which a client pulls again.
-    RevokePulls(u64),
+    /// Ends the waiting pulls whose header `Jetwake-Puller` has one of these numbers, because their client
+    /// may have lost the right to them. Each gets the status after which a client pulls again.
+    RevokePulls(core::ops::RangeInclusive<u64>),
 }

@@ -23,6 +23,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 pub(crate) use self::accounts::Accounts;
+pub use self::api::refusal_without_jetstream;
 use self::api::{Api, note_held, subscribe_to_api};
 pub(crate) use self::link::Subscriptions;
 use self::link::{Hop, Link, as_captured, in_account, refuse_discarded, send_notice};
@@ -121,8 +122,8 @@ impl JetStream {
                 self.parts.delivery.restart_inactivity(groups);
             }
             ClientEvent::Stopping => self.parts.delivery.stop(groups, &mut self.parts.link),
-            ClientEvent::RevokePulls(puller) => {
-                self.parts.delivery.revoke_pulls(groups, &mut self.parts.link, puller);
+            ClientEvent::RevokePulls(pullers) => {
+                self.parts.delivery.revoke_pulls(groups, &mut self.parts.link, &pullers);
             }
             ClientEvent::Congested(congested) => {
                 self.parts.link.congested = congested;

@@ -176,6 +176,7 @@ fn clients_of_the_routers_get_what_is_promised() {
             "messages pushed",
             "messages watched",
             "publishes refused by quotas",
+            "rights to pull ended",
             "routes lost",
         ],
     );

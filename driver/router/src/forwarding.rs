@@ -21,6 +21,8 @@ use crate::leaves::Side;
 use crate::node::NodeQueues;
 use crate::output::SHARED_FROM;
 use crate::pulls::Pulls;
+use crate::remote_pulls::RemotePulls;
+use crate::revocations::Revocations;
 use crate::subjects::INBOX;
 use crate::table::{Members, Table};
 use crate::trace::Traces;
@@ -84,6 +86,8 @@ pub(crate) struct Forwarding<'a> {
     pub(crate) node: &'a mut NodeQueues,
     pub(crate) holds: &'a mut Holds,
     pub(crate) pulls: &'a mut Pulls,
+    pub(crate) remote_pulls: &'a RemotePulls,
+    pub(crate) revocations: &'a Revocations,
     pub(crate) traces: &'a mut Traces,
     pub(crate) random: &'a mut Random,
     pub(crate) scratch: &'a mut Scratch,
@@ -92,8 +96,10 @@ pub(crate) struct Forwarding<'a> {
 impl Forwarding<'_> {
     #[inline]
     fn gate(&self) -> Gate<'_> {
-        let Self { identity, accounts, imports, connections, table, pulls, .. } = self;
-        Gate { identity, accounts, imports, connections, table, pulls }
+        let Self {
+            identity, accounts, imports, connections, table, remote_pulls, revocations, ..
+        } = self;
+        Gate { identity, accounts, imports, connections, table, remote_pulls, revocations }
     }
 
     /// Asks the gate about a subscriber of an entry.
@@ -191,7 +197,8 @@ impl Forwarding<'_> {
         if let Some(client) = message.origin().connection()
             && self.pulls.note(self.connections.now(), client, message.envelope())
         {
-            self.connections.memory.count_pulls(self.pulls.bytes());
+            let others = self.remote_pulls.bytes() + self.revocations.bytes();
+            self.connections.memory.count_pulls(self.pulls.bytes() + others);
         }
         let mut chosen = take(&mut self.scratch.routes);
         for ToRoute { pass, queues, .. } in &chosen {
@@ -240,7 +247,11 @@ impl Forwarding<'_> {
             let interest = self.table.entries[entry].leaves[position];
             // The spokes of another server count among its clients.
             if interest.side != Side::Route {
-                self.offer(Receiver::Leaf(interest.via), entry, transit);
+                match self.decide(message, Receiver::Leaf(interest.via), entry) {
+                    Ok(pass) => self.give(pass, entry, transit),
+                    Err(Refusal::Denied) => self.note_denied(interest.via, message),
+                    Err(Refusal::NotMeant | Refusal::NoEcho) => {}
+                }
             }
         }
         for position in 0..self.table.entries[entry].clients.len() {
@@ -249,7 +260,10 @@ impl Forwarding<'_> {
                 Ok(pass) => self.give(pass, entry, transit),
                 Err(Refusal::NotMeant) => {}
                 Err(Refusal::NoEcho) => self.trace_subscriber(subscription, NO_ECHO),
-                Err(Refusal::Denied) => self.note_denied(subscription, message.envelope()),
+                Err(Refusal::Denied) => {
+                    self.trace_subscriber(subscription, DENIED);
+                    self.note_denied(self.table.subscriptions[subscription].connection, message);
+                }
             }
         }
     }
@@ -261,14 +275,13 @@ impl Forwarding<'_> {
         }
     }
 
-    fn note_denied(&mut self, subscription: usize, message: &Envelope<'_>) {
-        self.trace_subscriber(subscription, DENIED);
-        // A consumer would otherwise repeat its message without any sign of the cause.
-        if message.is_delivery() {
+    /// Logs a denied delivery. Its consumer would otherwise repeat it without any sign of the cause.
+    fn note_denied(&mut self, id: ConnectionId, message: &Cleared<'_>) {
+        let envelope = message.envelope();
+        if envelope.is_delivery() {
             let text = || {
-                format!("Permissions Violation for Delivery of {}", quoted(message.shown.text()))
+                format!("Permissions Violation for Delivery of {}", quoted(envelope.shown.text()))
             };
-            let id = self.table.subscriptions[subscription].connection;
             self.connections.note_denial(self.accounts, id, text);
         }
     }

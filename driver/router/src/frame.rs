@@ -5,11 +5,14 @@
 //! fields, so that a later version can add both. The frames of a named account have kinds of their
 //! own and begin with the name.
 
+use std::time::Duration;
+
 use crate::account_limits::{Category, ConnectionCount, Kind};
 use crate::accounts::{Accounts, Space};
 use crate::envelope::{Audience, Envelope, RoutingSubject};
 use crate::leaves::ClusterId;
 use crate::protocol::{Message, Parsed, Violation};
+use crate::remote_pulls::Notice;
 use crate::table::Members;
 
 /// Maximum size of a frame: a message of the highest `max_payload`, with its subjects and groups.
@@ -133,6 +136,8 @@ pub(crate) enum Frame<'a> {
     Connections(Category, ConnectionCount),
     /// Revokes the [pulls](crate::pulls) that have this number in their header.
     RevokePulls(Space, u64),
+    /// A pull that has [left the cluster](crate::remote_pulls), or its end.
+    RemotePull(Notice<'a>),
 }
 
 impl<'a> Frame<'a> {
@@ -142,6 +147,7 @@ impl<'a> Frame<'a> {
             Self::Interest { space, .. }
             | Self::LeafInterest { space, .. }
             | Self::Message(Envelope { space, .. }, _)
+            | Self::RemotePull(Notice { space, .. })
             | Self::Request(space, _) => space,
             _ => Space::System,
         }
@@ -217,6 +223,11 @@ impl<'a> Frame<'a> {
             Self::EndPulls(space, subject) => write(17, space, 0, &[subject]),
             Self::ServerId(id) => write(18, Space::GLOBAL, 0, &[id]),
             Self::RevokePulls(space, puller) => write(22, space, 0, &[&puller.to_le_bytes()]),
+            Self::RemotePull(Notice { space, inbox, subject, user, lifetime, is_ended }) => {
+                let millis = lifetime.unwrap_or_default().as_millis() as u64;
+                let fields = [inbox, subject, user, &millis.to_le_bytes()];
+                write(23, space, is_ended.into(), &fields[..3 + usize::from(lifetime.is_some())]);
+            }
             Self::Connections(Category { space, kind }, ConnectionCount { count, newest }) => {
                 let kind = if kind == Kind::Client { 19 } else { 21 };
                 write(kind, space, 0, &[&count.to_le_bytes(), &newest.to_le_bytes()])
@@ -302,6 +313,15 @@ impl<'a> Frame<'a> {
                 Self::Connections(Category { space, kind }, count)
             }
             22 => Self::RevokePulls(space, u64::from_le_bytes(next()?.try_into().ok()?)),
+            23 => Self::RemotePull(Notice {
+                space,
+                inbox: next()?,
+                subject: next()?,
+                user: next()?,
+                lifetime: (next().and_then(|field| field.try_into().ok()))
+                    .map(|millis| Duration::from_millis(u64::from_le_bytes(millis))),
+                is_ended: flags & 2 != 0,
+            }),
             20 => Self::LeafInterest {
                 space,
                 subject: next()?,

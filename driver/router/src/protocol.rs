@@ -165,7 +165,7 @@ fn parse_publish<'a>(
         _ => return Err(MALFORMED),
     };
     let (header, size) = number(header).zip(number(size)).ok_or(MALFORMED)?;
-    Ok(match parse_body(input, start, header, size, limits)? {
+    Ok(match parse_body(input, start, header, size, limits.max_payload)? {
         Parsed::Complete((header, payload), end) => {
             Parsed::Complete(Operation::Publish(Message { subject, reply, header, payload }), end)
         }
@@ -183,9 +183,9 @@ pub(crate) fn parse_body<'a>(
     start: usize,
     header: u64,
     size: u64,
-    limits: &Limits,
+    max_payload: usize,
 ) -> Result<Parsed<Body<'a>>, Violation> {
-    if size > limits.max_payload as u64 {
+    if size > max_payload as u64 {
         return Err(PAYLOAD);
     }
     if header > size {

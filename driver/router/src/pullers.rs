@@ -3,17 +3,27 @@
 //! A pull must not outlast the right to make it. So it has its client's number in a header. When the client loses
 //! that right, every node ends the pulls with that number, and the client gets a new one.
 
+use std::ops::RangeInclusive;
+
+use jetwake::random::Random;
+
 use crate::policy::Policy;
 use crate::subjects::{ACK, NEXT, consumer_of, without_ack_numbers};
 
 /// Maximum bytes of the subjects that are kept of one client.
 const MAX_BYTES: usize = 2048;
+/// The bits of a number that are random. The others name its server.
+const RANDOM_BITS: u64 = (1 << 48) - 1;
+
+/// The numbers that the server with this ID gives to its clients.
+pub(crate) fn numbers_of(server: &str) -> RangeInclusive<u64> {
+    let first = Random::salt(0, server) & !RANDOM_BITS;
+    first..=first | RANDOM_BITS
+}
 
 #[derive(Debug)]
 pub(crate) struct Puller {
     pub(crate) number: u64,
-    /// Whether a pull has gone over a leaf connection, where no number ends it.
-    pub(crate) has_crossed_leaf: bool,
     /// The subjects of its pulls, with one for each consumer's acks.
     subjects: Vec<Box<[u8]>>,
     /// Whether it has pulled by further subjects.
@@ -21,8 +31,9 @@ pub(crate) struct Puller {
 }
 
 impl Puller {
-    pub(crate) const fn new(number: u64) -> Self {
-        Self { number, has_crossed_leaf: false, subjects: Vec::new(), has_others: false }
+    pub(crate) fn new(server: &str, random: u64) -> Self {
+        let number = numbers_of(server).start() | random & RANDOM_BITS;
+        Self { number, subjects: Vec::new(), has_others: false }
     }
 
     pub(crate) fn note(&mut self, subject: &[u8]) {

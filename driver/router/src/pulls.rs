@@ -8,13 +8,10 @@ use std::time::Duration;
 
 use jetwake::Time;
 use jetwake::sorted::SortedMap;
-use jetwake::stream::header_field;
-use jetwake::subject::PULLER;
 
 use crate::accounts::Space;
 use crate::connection::ConnectionKey;
 use crate::envelope::Envelope;
-use crate::protocol::number;
 use crate::subjects::NEXT;
 
 /// The header of the status after which a client pulls again.
@@ -26,7 +23,6 @@ const MAX_BYTES: usize = 16 << 20;
 /// The memory of a consumer's entry and of a pull, beside their subjects.
 const CONSUMER_BYTES: usize = 200;
 const PULL_BYTES: usize = 100;
-const REVOCATION_BYTES: usize = 32;
 
 /// A client's last pull of a consumer.
 #[derive(Debug)]
@@ -44,8 +40,6 @@ pub(crate) struct Pulls {
     /// By their subjects.
     all: SortedMap<Space, SortedMap<Box<[u8]>, OfConsumer>>,
     bytes: usize,
-    /// The revoked [numbers](crate::pullers), each with the time of that. A leader may still pass such a pull to its successor.
-    revoked: SortedMap<u64, Time>,
     prune_at: Option<Time>,
 }
 
@@ -55,23 +49,12 @@ fn bytes_of(subject: &[u8], pulls: &OfConsumer) -> usize {
 }
 
 impl Pulls {
-    pub(crate) fn bytes(&self) -> u64 {
-        (self.bytes + self.revoked.len() * REVOCATION_BYTES) as u64
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.bytes as u64
     }
 
     pub(crate) const fn deadline(&self) -> Option<Time> {
         self.prune_at
-    }
-
-    pub(crate) fn revoke(&mut self, now: Time, puller: u64) {
-        self.revoked.insert(puller, now);
-        self.prune_at.get_or_insert(now + KEEP);
-    }
-
-    /// Whether a header is that of a revoked pull.
-    pub(crate) fn is_revoked(&self, header: &[u8]) -> bool {
-        let puller = header_field(header, PULLER).and_then(number);
-        puller.is_some_and(|puller| self.revoked.contains_key(&puller))
     }
 
     /// Notes a client's message that leaves on a route. Returns whether it is remembered as a pull.
@@ -125,7 +108,6 @@ impl Pulls {
             });
             !consumers.is_empty()
         });
-        self.revoked.retain(|_, since| now < *since + KEEP);
-        self.prune_at = (!self.all.is_empty() || !self.revoked.is_empty()).then(|| now + KEEP);
+        self.prune_at = (!self.all.is_empty()).then(|| now + KEEP);
     }
 }

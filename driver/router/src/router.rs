@@ -14,6 +14,7 @@ mod logins;
 mod node;
 mod pages;
 mod publish;
+mod remote_pulls;
 mod requests;
 mod rights;
 mod routes;
@@ -43,8 +44,10 @@ use crate::node::NodeQueues;
 use crate::policy::Policies;
 use crate::protocol::Parsed;
 use crate::pulls::Pulls;
+use crate::remote_pulls::RemotePulls;
 use crate::replies::Replies;
 use crate::requests::Requests;
+use crate::revocations::Revocations;
 use crate::rooms::News;
 use crate::stamps::Stamps;
 use crate::subscriptions::{Branches, ORPHANS_PER_STEP, Shadows, Subscriptions};
@@ -72,6 +75,8 @@ pub struct Router {
     replies: Replies,
     holds: Holds,
     pulls: Pulls,
+    remote_pulls: RemotePulls,
+    revocations: Revocations,
     departures: Departures,
     traces: Traces,
     tickets: Tickets,
@@ -102,6 +107,8 @@ impl Router {
             replies: Replies::new(seed),
             holds: Holds::default(),
             pulls: Pulls::default(),
+            remote_pulls: RemotePulls::default(),
+            revocations: Revocations::default(),
             departures: Departures::default(),
             traces: Traces::default(),
             tickets: Tickets::new(seed),
@@ -119,8 +126,10 @@ impl Router {
 
     #[inline]
     const fn gate(&self) -> Gate<'_> {
-        let Self { identity, accounts, imports, connections, table, pulls, .. } = self;
-        Gate { identity, accounts, imports, connections, table, pulls }
+        let Self {
+            identity, accounts, imports, connections, table, remote_pulls, revocations, ..
+        } = self;
+        Gate { identity, accounts, imports, connections, table, remote_pulls, revocations }
     }
 
     #[inline]
@@ -161,6 +170,8 @@ impl Router {
             node: &mut self.node,
             holds: &mut self.holds,
             pulls: &mut self.pulls,
+            remote_pulls: &self.remote_pulls,
+            revocations: &self.revocations,
             traces: &mut self.traces,
             random: &mut self.random,
             scratch: &mut self.scratch,
@@ -319,6 +330,8 @@ impl Router {
             self.holds.deadline(),
             self.table.deadline(),
             self.pulls.deadline(),
+            self.remote_pulls.deadline(),
+            self.revocations.deadline(),
             self.departures.deadline(),
             self.replies.deadline(),
         ]
@@ -350,7 +363,11 @@ impl Router {
             self.release(messages);
         }
         self.pulls.expire(now);
-        self.connections.memory.count_pulls(self.pulls.bytes());
+        self.remote_pulls.expire(now);
+        for (space, pullers) in self.revocations.expire(now) {
+            self.end_pulls_on_node(space, pullers);
+        }
+        self.count_pulls();
         self.subscriptions().expire();
         if self.sweep_at <= now {
             self.sweep_at = now + ORPHAN_PAUSE;
@@ -401,6 +418,11 @@ impl Router {
         let mut subscriptions = self.subscriptions();
         subscriptions.relieve(id);
         subscriptions.remove_orphans(orphans.min(ORPHANS_PER_STEP));
+    }
+
+    fn count_pulls(&mut self) {
+        let bytes = self.pulls.bytes() + self.remote_pulls.bytes() + self.revocations.bytes();
+        self.connections.memory.count_pulls(bytes);
     }
 
     fn broadcast(&mut self, frame: &Frame<'_>) {

@@ -5,6 +5,8 @@ pub(crate) const API: &[u8] = b"$JS.API.";
 pub(crate) const API_INFO: &[u8] = b"$JS.API.INFO";
 pub(crate) const NEXT: &[u8] = b"$JS.API.CONSUMER.MSG.NEXT.";
 pub(crate) const ACK: &[u8] = b"$JS.ACK.";
+/// The start of an ack that also pulls.
+pub(crate) const NEXT_AFTER_ACK: &[u8] = b"+NXT";
 /// The numbers at the end of an ack subject.
 const ACK_NUMBERS: usize = 5;
 /// The prefix of the chunks of a backup that a client restores.
@@ -68,10 +70,16 @@ pub(crate) fn consumer_of(subject: &[u8]) -> &[u8] {
     memchr::memrchr_iter(b'.', subject).nth(1).map_or(subject, |dot| &subject[dot + 1..])
 }
 
+/// The stream and the consumer in an ack subject.
+pub(crate) fn names_in(ack: &[u8]) -> Option<(&[u8], &[u8])> {
+    let names = consumer_of(ack.starts_with(ACK).then_some(ack)?);
+    memchr::memchr(b'.', names).map(|dot| (&names[..dot], &names[dot + 1..]))
+}
+
 /// Whether a message asks a consumer for messages, under any prefix that an import may replace.
 pub(crate) fn is_pull(subject: &[u8], payload: &[u8]) -> bool {
     memchr::memmem::find(subject, b".CONSUMER.MSG.NEXT.").is_some()
-        || subject.starts_with(ACK) && payload.starts_with(b"+NXT")
+        || subject.starts_with(ACK) && payload.starts_with(NEXT_AFTER_ACK)
 }
 
 /// Whether a message to this subject would direct JetStream. Upstream: `jsReservedKind`.

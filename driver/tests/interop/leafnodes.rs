@@ -6,6 +6,7 @@ mod links;
 mod listeners;
 mod logins;
 mod mqtt;
+mod rights;
 
 use std::process::Command;
 use std::time::Duration;

@@ -4,8 +4,11 @@
 
 use alloc::vec::Vec;
 
+use bytes::Bytes;
+
+use crate::internal::api_json::refusal;
 use crate::internal::client_link::API;
-use crate::wire::ResponseType;
+use crate::wire::{ApiError, ResponseType};
 
 /// One of the subjects of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +39,11 @@ pub(crate) struct Call<'a> {
     pub(crate) form: Form,
     /// Whether it concerns consumers.
     pub(crate) of_consumers: bool,
+}
+
+/// The response to a request with this subject in an account that has no JetStream.
+pub fn refusal_without_jetstream(subject: &[u8]) -> Bytes {
+    refusal(Call::parse(subject).kind, ApiError::NOT_ENABLED_FOR_ACCOUNT)
 }
 
 impl<'a> Call<'a> {

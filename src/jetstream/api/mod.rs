@@ -28,6 +28,7 @@ mod route;
 pub(crate) mod rules;
 mod streams;
 
+pub use self::call::refusal_without_jetstream;
 use self::changes::Unreported;
 use self::holds::Holds;
 pub(super) use self::holds::note_held;

@@ -271,13 +271,18 @@ impl Delivery {
         }
     }
 
-    /// Ends the pulls of a client that has lost the right to them.
-    pub(super) fn revoke_pulls(&mut self, groups: &mut Groups, link: &mut Link, puller: u64) {
+    /// Ends the pulls of clients that may have lost the right to them.
+    pub(super) fn revoke_pulls(
+        &mut self,
+        groups: &mut Groups,
+        link: &mut Link,
+        pullers: &RangeInclusive<u64>,
+    ) {
         let concerned =
-            self.dispatchers.iter().filter(|(_, dispatcher)| dispatcher.pulls.has_any_of(puller));
+            self.dispatchers.iter().filter(|(_, dispatcher)| dispatcher.pulls.has_any_of(pullers));
         for id in concerned.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.dispatch(groups, link, id, &mut |dispatcher, _| {
-                dispatcher.pulls.end_all_of(puller, &mut dispatcher.outgoing);
+                dispatcher.pulls.end_all_of(pullers, &mut dispatcher.outgoing);
             });
             self.due.insert(id);
         }

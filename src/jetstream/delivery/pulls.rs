@@ -6,6 +6,7 @@ use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::ops::RangeInclusive;
 
 use bytes::Bytes;
 use serde_json::json;
@@ -53,6 +54,10 @@ struct Pull {
 }
 
 impl Pull {
+    fn is_of(&self, pullers: &RangeInclusive<u64>) -> bool {
+        self.puller.is_some_and(|puller| pullers.contains(&puller))
+    }
+
     fn is_heard(&mut self, interest: &Interest, now: Time) -> bool {
         if self.heard == Some(interest.version()) || interest.hears(&self.inbox) {
             self.heard = Some(interest.version());
@@ -151,14 +156,14 @@ impl Pulls {
         self.waiting.drain(..).for_each(|pull| pull.end(outgoing, text));
     }
 
-    pub(super) fn has_any_of(&self, puller: u64) -> bool {
-        self.waiting.iter().any(|pull| pull.puller == Some(puller))
+    pub(super) fn has_any_of(&self, pullers: &RangeInclusive<u64>) -> bool {
+        self.waiting.iter().any(|pull| pull.is_of(pullers))
     }
 
-    /// Ends the requests of one client with the status after which it pulls again.
-    pub(super) fn end_all_of(&mut self, puller: u64, outgoing: &mut Outgoing) {
+    /// Ends the requests of these clients with the status after which they pull again.
+    pub(super) fn end_all_of(&mut self, pullers: &RangeInclusive<u64>, outgoing: &mut Outgoing) {
         self.waiting.retain(|pull| {
-            let is_ended = pull.puller == Some(puller);
+            let is_ended = pull.is_of(pullers);
             if is_ended {
                 pull.end(outgoing, LEADERSHIP_CHANGE);
             }

@@ -223,7 +223,7 @@ fn a_revocation_ends_the_pulls_with_its_number_and_no_others() {
         let header = format!("NATS/1.0\r\n{PULLER}: {puller}\r\n\r\n");
         servers.client_send(NEXT, &format!("in.{puller}"), &header, "10");
     }
-    servers.client_event(0, ClientEvent::RevokePulls(7));
+    servers.client_event(0, ClientEvent::RevokePulls(7..=7));
     servers.js_publish("s.a", "");
     servers.js_publish("s.b", "");
     servers.wait(Duration::from_millis(100));

@@ -32,22 +32,25 @@ impl Connections {
     }
 
     /// Adds a route. It begins with the frames in `interest`, then describes this server, and goes on with `more`.
-    pub(crate) fn add_route(
+    pub(crate) fn add_route<'f>(
         &mut self,
         identity: &Identity,
         accounts: &Accounts,
         name: &str,
         interest: Vec<u8>,
-        more: impl Iterator<Item = Frame<'static>>,
+        more: impl Iterator<Item = Frame<'f>>,
     ) -> ConnectionId {
         let id = self.add(Peer::Route(Box::new(Route::new(name))));
         self.routes.insert(name.into(), id);
-        let mut frames = interest;
-        self.own_addresses(identity).frame().write(accounts, &mut frames);
-        Frame::ServerId(identity.id.as_bytes()).write(accounts, &mut frames);
-        for frame in more.chain([Frame::Barrier(self.barrier.0)]) {
+        let mut frames = Vec::new();
+        // A consumer must learn of the end of a pull before it finds a subscriber for it.
+        for frame in more {
             frame.write(accounts, &mut frames);
         }
+        frames.extend(interest);
+        self.own_addresses(identity).frame().write(accounts, &mut frames);
+        Frame::ServerId(identity.id.as_bytes()).write(accounts, &mut frames);
+        Frame::Barrier(self.barrier.0).write(accounts, &mut frames);
         self.write(id, |out| *out = frames);
         self.set_timer(id, Some(self.now + PING_INTERVAL));
         id

@@ -16,6 +16,7 @@ use crate::imports::Passage;
 use crate::policy::Policy;
 use crate::protocol::Message;
 use crate::replies::OpenRequest;
+use crate::revocations::puller_of;
 use crate::subjects::RESTORE;
 
 /// The memory of a held message beyond its contents.
@@ -156,13 +157,19 @@ impl Gate<'_> {
         {
             return Err(Obstacle::NoWay);
         }
-        if envelope.audience == Audience::Nodes && self.pulls.is_revoked(envelope.header) {
+        if self.is_revoked_pull(&envelope) {
             return Err(Obstacle::RevokedPull);
         }
         let mut message = Cleared::new(envelope, Origin::Held);
         message.is_confidential = held.is_confidential;
         message.provenance.is_from_leaf = held.is_from_leaf;
         Ok(message)
+    }
+
+    /// Whether a message is a pull whose number was revoked while it waited, or while a leader passed it on.
+    pub(crate) fn is_revoked_pull(&self, envelope: &Envelope<'_>) -> bool {
+        envelope.audience == Audience::Nodes
+            && puller_of(envelope.header).is_some_and(|puller| self.revocations.contains(puller))
     }
 
     /// The router discards the messages of a sender that loses its login. One that has merely left keeps its rights.

@@ -59,6 +59,11 @@ impl Border {
         !self.stays(subject) && self.policy.allows_delivery(subject, queue)
     }
 
+    /// Whether a rule denies that a subject goes out, to this queue group.
+    pub(crate) fn hides(&self, subject: &[u8], queue: &[u8]) -> bool {
+        self.policy.hides(subject, queue)
+    }
+
     pub(crate) fn admits_any_of(&self, filter: &[u8]) -> bool {
         !self.stays(filter) && allow_any_of(&self.policy.user.permissions.publish, filter)
     }

@@ -63,9 +63,11 @@ fn last_number(text: &[u8]) -> Result<(&[u8], u64), Violation> {
     Ok((without_last_spaces(&text[..space]), number(&text[space + 1..]).ok_or(MALFORMED)?))
 }
 
+#[inline]
 pub(crate) fn parse<'a>(
     input: &'a [u8],
     limits: &Limits,
+    max_payload: usize,
     stage: Stage,
 ) -> Result<Parsed<Operation<'a>>, Violation> {
     let max_line = limits.max_control_line.saturating_mul(LINE_FACTOR);
@@ -78,7 +80,7 @@ pub(crate) fn parse<'a>(
         Stage::Accepting if line.is("CONNECT") => Operation::Connect(line.arguments),
         Stage::Accepting => return Err(AUTHORIZATION),
         Stage::Joined if line.is("LMSG") || line.is("HMSG") => {
-            return parse_message(input, length, &line, limits);
+            return parse_message(input, length, &line, max_payload);
         }
         Stage::Joined if line.is("LS+") || line.is("LS-") => parse_interest(&line)?,
         _ if line.is("PING") => Operation::Ping,
@@ -110,7 +112,7 @@ fn parse_message<'a>(
     input: &'a [u8],
     start: usize,
     line: &Line<'a>,
-    limits: &Limits,
+    max_payload: usize,
 ) -> Result<Parsed<Operation<'a>>, Violation> {
     let (rest, size) = last_number(without_last_spaces(line.arguments))?;
     let (rest, header_size) = if line.is("HMSG") { last_number(rest)? } else { (rest, 0) };
@@ -121,7 +123,7 @@ fn parse_message<'a>(
         (b"|", queues) => (&b""[..], queues),
         _ => return Err(MALFORMED),
     };
-    Ok(match parse_body(input, start, header_size, size, limits)? {
+    Ok(match parse_body(input, start, header_size, size, max_payload)? {
         Parsed::Complete((header, payload), length) => {
             let message = Message { subject, reply, header, payload };
             Parsed::Complete(Operation::Message { message, queues }, length)

@@ -84,14 +84,7 @@ impl Router {
                 );
                 self.subscriptions().withdraw_request(envelope.reply);
             }
-            (Obstacle::RevokedPull, _) => {
-                let status = Message {
-                    subject: envelope.reply,
-                    header: LEADERSHIP_CHANGE,
-                    ..Message::default()
-                };
-                self.send_own(envelope.space, status);
-            }
+            (Obstacle::RevokedPull, _) => self.report_ended_pull(envelope.space, envelope.reply),
             (_, None) => {}
         }
     }
@@ -103,7 +96,13 @@ impl Router {
             let original = self.replies.original(&inbox);
             self.ask_to_pull_again(client, original.as_deref().unwrap_or(&inbox));
         }
-        self.connections.memory.count_pulls(self.pulls.bytes());
+        self.count_pulls();
+    }
+
+    /// Tells whoever subscribes to the inbox of a pull that it has ended.
+    pub(super) fn report_ended_pull(&mut self, space: Space, inbox: &[u8]) {
+        let status = Message { subject: inbox, header: LEADERSHIP_CHANGE, ..Message::default() };
+        self.send_own(space, status);
     }
 
     pub(super) fn ask_to_pull_again(&mut self, client: ConnectionKey, inbox: &[u8]) {

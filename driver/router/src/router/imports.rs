@@ -11,11 +11,12 @@
 
 use std::mem::take;
 
+use jetwake::refusal_without_jetstream;
 use jetwake::subject::{AFTER_PUBLISHES, matches, needs_operator};
 use serde_json::json;
 
 use super::Router;
-use super::publish::{NO_JETSTREAM, too_long};
+use super::publish::too_long;
 use crate::accounts::Space;
 use crate::envelope::{Audience, Envelope, RoutingSubject};
 use crate::events::describe_client;
@@ -148,11 +149,14 @@ impl Router {
         let own_reply =
             self.subscriptions().open_request(published.reply, terms, || entered.passage());
         if let Some(sender) = sender {
-            self.connections.client_mut(sender.id).has_imported = true;
+            self.connections.client_mut(sender.id).has_open_requests = true;
         }
         let request = entered
             .with_header(&header)
             .with_reply(own_reply.as_deref().unwrap_or(published.reply));
+        if let Some(sender) = sender {
+            self.note_remote_pull(sender.id, request.envelope());
+        }
         let crossing = Crossing {
             from: *importer,
             service: Some(published.to),
@@ -203,7 +207,8 @@ impl Router {
         if envelope.audience == Audience::Clients {
             let is_disabled = !needs_operator(&to) && self.lacks_jetstream(space, to);
             return self.offer(request)
-                | (is_disabled && self.respond_to_import(envelope, NO_JETSTREAM));
+                | (is_disabled
+                    && self.respond_to_import(envelope, &refusal_without_jetstream(&to)));
         }
         let is_reached = |subject: &[u8]| {
             let allowed = self.reach(request).allow.unwrap_or_default();

@@ -16,8 +16,8 @@ use crate::gate::{Accepted, Cleared, Denial, Receiver};
 use crate::leaves::{Agreement, HOP, Handshake, Operation, parse, refusals, with_account};
 use crate::mappings::Mapped;
 use crate::protocol::{Message, Parsed, Violation};
-use crate::subjects::{has_empty_token, without_domain, without_gateway};
-use crate::{ConnectionId, Greeting, Limits, Remote, User};
+use crate::subjects::{ACK, has_empty_token, without_domain, without_gateway};
+use crate::{ConnectionId, Greeting, Remote, User};
 
 impl Router {
     /// Adds a connection from a leaf, and queues its `INFO`. The nonce must be random. The driver always
@@ -133,8 +133,8 @@ impl Router {
         input: &[u8],
     ) -> Result<Parsed<()>, Violation> {
         let max_payload = self.connections.client(id).max_leaf_message(self.limits());
-        let limits = Limits { max_payload, ..self.limits().clone() };
-        let (operation, length) = match parse(input, &limits, self.connections.leaf(id).stage())? {
+        let stage = self.connections.leaf(id).stage();
+        let (operation, length) = match parse(input, self.limits(), max_payload, stage)? {
             Parsed::Complete(operation, length) => (operation, length),
             Parsed::Needs(length) => return Ok(Parsed::Needs(length)),
         };
@@ -177,6 +177,9 @@ impl Router {
         };
         if is_response {
             self.connections.client_mut(id).responses.count(wire.subject);
+        }
+        if without_gateway(wire.reply).starts_with(ACK) {
+            self.end_pulls_denied_to_leaf(id, message.envelope());
         }
         if !wire.header.is_empty() {
             let hop = header_field(wire.header, HOP).unwrap_or_default().trim_ascii();

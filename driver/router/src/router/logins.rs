@@ -99,11 +99,10 @@ impl Router {
         let has_changed = client.policy.as_ref().is_some_and(|old| !old.grants_the_same(&policy));
         let may_publish_otherwise = (client.policy.as_ref())
             .is_some_and(|old| old.user.permissions.publish != policy.user.permissions.publish);
-        let loses_pull_over_leaf = may_publish_otherwise
-            && (client.puller.as_ref())
-                .is_some_and(|puller| puller.has_crossed_leaf && !puller.is_allowed_by(&policy));
-        // A leaf's other side learns its permissions only in a handshake, and ends a pull only with its inbox.
-        if has_changed && client.leaf.is_some() || loses_pull_over_leaf {
+        // A leaf's other side learns its permissions only in a handshake.
+        let needs_handshake = has_changed && client.leaf.is_some();
+        // The other side of a leaf connection ends a pull only if its inbox has no subscriber.
+        if needs_handshake || may_publish_otherwise && self.end_denied_remote_pulls(id, &policy) {
             return self.connections.close(id, "Permissions Changed");
         }
         let client = self.connections.client_mut(id);

@@ -2,6 +2,7 @@
 //!
 //! Invariant: JetStream gets an API request only with this router's description of its client.
 
+use jetwake::refusal_without_jetstream;
 use jetwake::subject::{AFTER_PUBLISHES, PULLER, is_valid_publish, needs_operator};
 
 use super::Router;
@@ -16,14 +17,12 @@ use crate::mappings::Mapped;
 use crate::protocol::{Message, Violation, with_field};
 use crate::pullers::Puller;
 use crate::subjects::{
-    ACK, API, API_INFO, MONITORING, NEXT, RESTORE, has_empty_token, is_call, is_pull,
-    without_domain,
+    ACK, API, API_INFO, MONITORING, NEXT, NEXT_AFTER_ACK, RESTORE, has_empty_token, is_call,
+    is_pull, without_domain,
 };
 use crate::trace::{Trace, TraceEvent, TraceOptions};
 use crate::{ConnectionId, Role};
 
-/// The response to an API request in an account without JetStream.
-pub(super) const NO_JETSTREAM: &[u8] = br#"{"type":"io.nats.jetstream.api.v1.account_info_response","error":{"code":503,"err_code":10039,"description":"JetStream not enabled for account"}}"#;
 /// Maximum bytes of a subject that an error repeats.
 const MAX_QUOTED: usize = 256;
 
@@ -141,6 +140,7 @@ impl Router {
             self.connections.write_error(id, "Invalid Publish Subject");
         }
         self.connections.write_ok(id);
+        self.note_remote_pull(id, message.envelope());
         if !reply.is_empty() && is_pull(&to, payload) {
             self.note_pull(id, space, to);
         }
@@ -154,24 +154,22 @@ impl Router {
             && !is_operators
             && !self.identity.leaves.shares_api(self.accounts.public_name(space))
         {
-            self.answer(id, reply, b"", NO_JETSTREAM);
+            self.answer(id, reply, b"", &refusal_without_jetstream(&to));
         } else if !is_received {
             self.report_no_responders(id, &to, reply);
         }
     }
 
     fn note_pull(&mut self, id: ConnectionId, space: Space, to: RoutingSubject<'_>) {
-        let may_cross = !to.starts_with(API)
-            || self.identity.leaves.shares_api(self.accounts.public_name(space));
-        let crosses_leaf = may_cross && self.table.any(space, to, |entry| !entry.leaves.is_empty());
         let client = self.connections.client_mut(id);
         let puller = client.puller.get_or_insert_with(|| {
             let inherited =
                 client.policy.as_ref().and_then(|it| self.departures.inherit(space, it));
-            inherited.unwrap_or_else(|| Box::new(Puller::new(self.tickets.secret_number())))
+            inherited.unwrap_or_else(|| {
+                Box::new(Puller::new(&self.identity.id, self.tickets.secret_number()))
+            })
         });
         puller.note(&to);
-        puller.has_crossed_leaf |= crosses_leaf;
     }
 
     /// Whether an API request gets the error that its account has no JetStream. An account that imports the
@@ -225,7 +223,7 @@ impl Router {
         if to.starts_with(RESTORE) {
             return Some(with_rules(header, &client.user()?.permissions.publish));
         }
-        if to.starts_with(NEXT) || to.starts_with(ACK) && payload.starts_with(b"+NXT") {
+        if to.starts_with(NEXT) || to.starts_with(ACK) && payload.starts_with(NEXT_AFTER_ACK) {
             let number = client.puller.as_ref()?.number;
             return Some(with_field(header, PULLER, number.to_string().as_bytes()));
         }

@@ -3,6 +3,7 @@
 //! Invariant: none of them outlasts a right on which it depends.
 
 use std::mem::take;
+use std::ops::RangeInclusive;
 
 use jetwake::event::ClientEvent;
 use jetwake::sorted::SortedSet;
@@ -22,9 +23,13 @@ use crate::replies::OpenRequest;
 impl Router {
     /// Ends the pulls with this number on the local node, and those that a leader passes on later.
     pub(super) fn revoke_pulls(&mut self, space: Space, puller: u64) {
-        self.pulls.revoke(self.connections.now(), puller);
-        self.connections.memory.count_pulls(self.pulls.bytes());
-        self.send_to_node(space, |queue| queue.push(ClientEvent::RevokePulls(puller), 0));
+        self.revocations.add(self.connections.now(), space, puller);
+        self.count_pulls();
+        self.end_pulls_on_node(space, puller..=puller);
+    }
+
+    pub(super) fn end_pulls_on_node(&mut self, space: Space, pullers: RangeInclusive<u64>) {
+        self.send_to_node(space, |queue| queue.push(ClientEvent::RevokePulls(pullers), 0));
     }
 
     fn revoke_everywhere(&mut self, space: Space, puller: &Puller) {
@@ -36,11 +41,11 @@ impl Router {
     pub(super) fn end_denied_requests(&mut self, id: ConnectionId, policy: &Policy) {
         let key = self.connections.key(id);
         let client = self.connections.client_mut(id);
-        let (space, has_imported) = (client.space, client.has_imported);
+        let (space, has_open_requests) = (client.space, client.has_open_requests);
         if let Some(puller) = client.puller.take_if(|puller| !puller.is_allowed_by(policy)) {
             self.revoke_everywhere(space, &puller);
         }
-        if has_imported {
+        if has_open_requests {
             let has_ended = |request: &&OpenRequest| {
                 request.terms.sender == Some(key)
                     && !policy.allows_publish(request.passage.published_subject())
@@ -86,7 +91,7 @@ impl Router {
         let (key, may_be_held) = (self.connections.key(id), self.has_held_messages());
         let client = self.connections.client_mut(id);
         let puller = client.puller.take();
-        let has_begun_any = puller.is_some() || client.has_imported || may_be_held;
+        let has_begun_any = puller.is_some() || client.has_open_requests || may_be_held;
         let Some(user) = client.user().filter(|_| has_begun_any) else { return };
         let (name, expires) = (user.name.as_str().into(), user.expires);
         let departure = Departure { key, space: client.space, name, expires, puller };
@@ -114,6 +119,8 @@ impl Router {
         self.holds.take_ended(|message| is_theirs(message.publisher()));
         let ended = self.replies.all().filter(|request| is_theirs(request.terms.sender));
         self.end_requests(ended.cloned().collect());
+        let ended = self.remote_pulls.open().filter(|pull| is_theirs(pull.sender()));
+        self.end_remote_pulls(ended.cloned().collect());
         self.resume_after_discard();
     }
 

@@ -9,6 +9,8 @@ use crate::connections::Wait;
 use crate::envelope::{Audience, Envelope};
 use crate::frame::{Frame, Leg, Order};
 use crate::protocol::{Parsed, Violation};
+use crate::remote_pulls::Source;
+use crate::revocations::puller_of;
 use crate::route::Addresses;
 use crate::table::Key;
 use crate::{Barrier, ConnectionId};
@@ -25,8 +27,13 @@ impl Router {
         }
         self.connections.set_time(now);
         let interest = self.subscriptions().describe_to_route();
-        let counts = self.account_limits.announcements();
-        let id = self.connections.add_route(&self.identity, &self.accounts, name, interest, counts);
+        let counts = self.account_limits.announcements().map(|frame| -> Frame<'_> { frame });
+        let revoked =
+            self.revocations.recent().map(|(space, puller)| Frame::RevokePulls(space, puller));
+        let pulls = self.remote_pulls.all().filter(|pull| pull.is_owned_here());
+        let more =
+            counts.chain(revoked).chain(pulls.map(|pull| Frame::RemotePull(pull.notice(now))));
+        let id = self.connections.add_route(&self.identity, &self.accounts, name, interest, more);
         self.sweep();
         id
     }
@@ -119,7 +126,14 @@ impl Router {
             }
             Frame::EndPulls(space, subject) => self.end_pulls(space, subject),
             Frame::RevokePulls(space, puller) => self.revoke_pulls(space, puller),
-            Frame::ServerId(server) => self.connections.route_mut(id).id = Some(text(server)),
+            Frame::RemotePull(notice) => {
+                self.remote_pulls.set(self.connections.now(), notice, Source::Route);
+                self.count_pulls();
+            }
+            Frame::ServerId(server) => {
+                self.revocations.note_present(&text(server));
+                self.connections.route_mut(id).id = Some(text(server));
+            }
             Frame::Connections(category, count) => {
                 for excess in self.account_limits.note(id, category, count) {
                     self.connections.fail(excess, ACCOUNT_IS_FULL);
@@ -140,6 +154,12 @@ impl Router {
 
     fn receive_from_route(&mut self, id: ConnectionId, envelope: Envelope<'_>, order: &Order<'_>) {
         self.connections.count_received(id, envelope.size());
+        if envelope.audience == Audience::Nodes && puller_of(envelope.header).is_some() {
+            self.revocations.note_routed_pull(envelope.space);
+            if self.gate().is_revoked_pull(&envelope) {
+                return self.report_ended_pull(envelope.space, envelope.reply);
+            }
+        }
         if !order.hop.is_empty() {
             let now = self.connections.now();
             self.traces.begin(now, &self.accounts, &self.connections[id], &envelope, order.hop);
@@ -157,6 +177,9 @@ impl Router {
     }
 
     pub(super) fn forget_route(&mut self, id: ConnectionId) {
+        if let Some(server) = self.connections.route_mut(id).id.clone() {
+            self.revocations.note_absent(self.connections.now(), server);
+        }
         self.connections.forget_route(id);
         self.account_limits.forget_route(id);
         self.connections.update_clients(&self.identity);

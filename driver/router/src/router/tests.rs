@@ -7,6 +7,7 @@ mod imports;
 mod isolation;
 mod leaf_networks;
 mod leaves;
+mod remote_pulls;
 mod rights;
 mod trust;
 
@@ -37,6 +38,7 @@ impl Mesh {
             // The accounts have other numbers on each router, and the third lacks one.
             let accounts = ["A B", "B A", "B"][at].split(' ').map(String::from).collect();
             let identity = Identity {
+                id: format!("N{at}"),
                 advertise: format!("n{at}:1"),
                 checks_logins,
                 jetstream: true,

@@ -147,7 +147,8 @@ impl Cluster {
     }
 
     pub(crate) fn perform(&mut self, number: usize, step: &Step) -> Vec<Arrival> {
-        let payload = &number.to_string();
+        // A request with a bare number could be a pull.
+        let payload = &format!("#{number}");
         match *step {
             Step::Connect(ref peer) => self.connect(peer),
             Step::Disconnect(connection) => {

@@ -1,6 +1,6 @@
 //! The data that the draw, the model and the harness exchange. None of it is a type of the router.
 //!
-//! Connections are numbered in the order of their `Connect` steps. A message's payload is the number of its step.
+//! Connections are numbered in the order of their `Connect` steps. A message's payload is `#` and the number of its step.
 
 use std::fmt::{self, Display, Formatter};
 

@@ -16,6 +16,7 @@ use crate::dice::Dice;
 use crate::faults::Fault;
 use crate::jetstream::clients::Clients;
 use crate::jetstream::plan::Plan;
+use crate::jetstream::rights;
 use crate::jetstream::routers::{Routers, Segment};
 use crate::jetstream::server::{Connection, Frame, Server};
 use crate::jetstream::watcher::Watcher;
@@ -126,6 +127,7 @@ impl Cluster {
         let Some(JetStream { server, clients, .. }) = self.jetstream.as_deref_mut() else { return };
         let Some(routers) = &mut server.routers else { return };
         let (events, error) = (routers.flush(self.now), routers.errors.pop());
+        let leak = routers.leaks.pop();
         routers
             .received
             .drain(..)
@@ -136,6 +138,9 @@ impl Cluster {
         events.into_iter().for_each(|(to, event)| server.send(self.now, to, Frame::ToNode(event)));
         if let Some(error) = error {
             self.violate(CONTRACT, format!("a router reports {error}"));
+        }
+        if let Some(leak) = leak {
+            self.violate(rights::ENDED, leak);
         }
     }
 
@@ -236,7 +241,10 @@ impl Cluster {
             Step::ClientsAct if *stopped => {}
             Step::ClientsAct => {
                 clients.draining = self.healed;
-                server.routers.iter_mut().for_each(|routers| routers.reconnect(now));
+                if let Some(routers) = &mut server.routers {
+                    routers.review_rights(now, clients.numbered);
+                    routers.reconnect(now);
+                }
                 let pause = clients.act(now, server);
                 self.schedule(now + pause, Step::ClientsAct);
             }
@@ -272,6 +280,18 @@ impl Cluster {
         })
     }
 
+    /// Takes the right to pull from a worker for the duration of some faults.
+    fn deny_pulls(&mut self, until: Time) {
+        if let Some(JetStream { server, clients, dice, .. }) = self.jetstream.as_deref_mut()
+            && let Some(routers) = &mut server.routers
+            && dice.chance(300_000)
+            && let Some(client) = clients.draw_puller()
+            && routers.deny_pulls(self.now, client, until)
+        {
+            self.note(None, "rights to pull ended");
+        }
+    }
+
     /// Extends a fault to the connections of the NATS server. Returns true if that replaces the fault.
     pub(crate) fn disturb_leaves(
         &mut self,
@@ -284,6 +304,7 @@ impl Cluster {
         }
         let (now, until, leader) = (self.now, self.now + lasts, self.leader(group));
         self.lower_quota(until);
+        self.deny_pulls(until);
         let Some(jetstream) = self.jetstream.as_deref_mut() else { return false };
         let JetStream { server, clients, dice, .. } = jetstream;
         let machine = leader.filter(|_| dice.chance(500_000)).unwrap_or(victim);
@@ -337,10 +358,11 @@ impl Cluster {
 
 /// The event of a reload in `jetwake serve`, and that of the reload that undoes it.
 fn draw_reload(max_message: ByteCount, dice: &mut Dice) -> [ClientEvent; 2] {
-    match dice.below(4) {
+    match dice.below(5) {
         0 => [true, false].map(ClientEvent::SystemAccount),
         1 => [ByteCount::new(16 << dice.below(8)), max_message].map(ClientEvent::MaxMessage),
         2 => [vec![], vec![ClientInfo::GLOBAL_ACCOUNT.into()]].map(ClientEvent::EnabledAccounts),
+        3 => [true, false].map(ClientEvent::GlobalNeedsStream),
         _ => {
             let mut small = ServerOptions::default();
             [small.memory, small.disk] = [ByteCount::new(256 << dice.below(10)); 2];

@@ -216,6 +216,12 @@ impl Clients {
         server.subscribe(now, at + 1, worker.subscription.clone(), false);
     }
 
+    /// Draws the client of a worker that pulls, if there is one.
+    pub(crate) fn draw_puller(&mut self) -> Option<usize> {
+        let pullers = (1..).zip(&self.workers).filter(|(_, worker)| worker.next.is_some());
+        self.dice.pick(&Vec::from_iter(pullers.map(|(client, _)| client))).copied()
+    }
+
     /// Does all that is due, and returns the time until the next turn.
     pub(crate) fn act(&mut self, now: Time, server: &mut Server) -> Duration {
         self.update();

@@ -39,6 +39,7 @@ pub(super) fn router(seed: u64) -> Router {
     let (mut identity, mut limits) = (Identity::default(), Limits::default());
     configure(&mut identity, EDGE);
     (identity.jetstream, limits.ping_interval) = (false, NEVER);
+    identity.checks_logins = true;
     Router::new(identity, limits, seed)
 }
 

@@ -7,6 +7,7 @@ pub(crate) mod clients;
 mod edge;
 pub(crate) mod fast_batches;
 pub(crate) mod plan;
+pub(crate) mod rights;
 pub(crate) mod routers;
 pub mod server;
 pub(crate) mod updates;

@@ -6,8 +6,9 @@
 //! In some runs the clients are in an account of their own, and reach JetStream only through imports.
 //! In others they are on an [`Edge`], behind leaf connections that have the faults of routes.
 
+mod logins;
+
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use jetwake::command::ClientCommand;
@@ -17,10 +18,12 @@ use jetwake::subject::matches;
 use jetwake::time::{Duration, Time};
 use jetwake_router::{
     AccountSubjects, ConnectionId, Export, Identity, Import, Limits, ResponseType, Router, Sharing,
-    SharingKind, User,
+    SharingKind,
 };
 
+use self::logins::ORPHANED;
 use super::edge::{self, EDGE, Edge};
+use super::rights::Denial;
 use super::server::Subscription;
 use crate::dice::Dice;
 use crate::network::Machine;
@@ -69,6 +72,11 @@ pub(crate) struct Routers {
     /// The time until which each machine cannot establish routes.
     cut_until: SortedMap<Machine, Time>,
     clients: SortedMap<usize, Client>,
+    denial: Option<Denial>,
+    /// The time from which no fault so far delays a revocation.
+    undelayed: Time,
+    /// The deliveries that clients have got without the right to them.
+    pub(crate) leaks: Vec<String>,
     /// The segments that were sent, each with its arrival. The cluster schedules them.
     pub(crate) sent: Vec<(Time, Segment)>,
     /// The messages that clients have received.
@@ -127,6 +135,9 @@ impl Routers {
             generations: 0,
             cut_until,
             clients,
+            denial: None,
+            undelayed: Time::ZERO,
+            leaks: Vec::new(),
             sent,
             received,
             errors,
@@ -139,12 +150,14 @@ impl Routers {
         (limits.ping_interval, limits.route_silence) = (NEVER, NEVER);
         limits.memory_budget = memory_budget.map(|bytes| bytes as usize);
         let mut identity = Identity::default();
-        identity.checks_logins = self.sharing.is_some();
+        identity.checks_logins = true;
         identity.accounts_without_jetstream.push(IMPORTER.into());
         if self.edge.is_some() {
             edge::configure(&mut identity, machine);
         }
-        let mut router = Router::new(identity, limits, self.dice.bits());
+        let seed = self.dice.bits();
+        identity.id = format!("{machine} {seed}");
+        let mut router = Router::new(identity, limits, seed);
         if let Some(sharing) = &self.sharing {
             router.set_sharing(sharing);
         }
@@ -154,7 +167,9 @@ impl Routers {
     /// Ends a machine's router, with its routes and its clients' connections.
     pub(crate) fn stop(&mut self, now: Time, machine: Machine) {
         self.cut(now, machine, now);
-        self.routers.remove(&machine);
+        if self.routers.remove(&machine).is_some() {
+            self.delay_revocations(self.undelayed.max(now) + ORPHANED);
+        }
         for client in self.clients.values_mut() {
             client.connection.take_if(|(at, _)| *at == machine);
         }
@@ -174,6 +189,7 @@ impl Routers {
 
     /// Holds back the bytes on a machine's routes in both directions.
     pub(crate) fn clog(&mut self, machine: Machine, until: Time) {
+        self.delay_revocations(until);
         let ends =
             self.ends.iter_mut().filter(|((from, to), _)| *from == machine || *to == machine);
         ends.for_each(|(_, end)| end.arrival = end.arrival.max(until));
@@ -222,30 +238,35 @@ impl Routers {
             }
             running = vec![EDGE];
         }
-        for client in
-            self.clients.values_mut().filter(|it| it.connection.is_none() && !running.is_empty())
-        {
-            let machine = running[self.dice.place(running.len())];
-            let Some(router) = self.routers.get_mut(&machine) else { continue };
-            let id = router.accept(now, None, String::new());
-            let info = router.take_output(id);
-            router.written(id, info.len());
-            router.receive(
-                now,
-                id,
-                b"CONNECT {\"verbose\":false,\"pedantic\":false,\"headers\":true}\r\n",
-            );
-            if router.take_login(id).is_some() {
-                let mut user = User::default();
-                user.account = IMPORTER.into();
-                router.admit(now, id, Some(Arc::new(user)));
+        let unconnected = self.clients.iter().filter(|(_, client)| client.connection.is_none());
+        for client in Vec::from_iter(unconnected.map(|(number, _)| *number)) {
+            if let Some(&machine) = self.dice.pick(&running) {
+                self.connect(now, client, machine);
             }
-            client
-                .subscriptions
-                .iter()
-                .for_each(|it| _ = router.receive(now, id, &operation(it, true)));
-            client.connection = Some((machine, id));
         }
+    }
+
+    fn connect(&mut self, now: Time, number: usize, machine: Machine) {
+        let Some(router) = self.routers.get_mut(&machine) else { return };
+        let id = router.accept(now, None, String::new());
+        let info = router.take_output(id);
+        router.written(id, info.len());
+        router.receive(
+            now,
+            id,
+            b"CONNECT {\"verbose\":false,\"pedantic\":false,\"headers\":true}\r\n",
+        );
+        let client = self.clients.entry(number).or_default();
+        for subscription in &client.subscriptions {
+            router.receive(now, id, &operation(subscription, true));
+        }
+        client.connection = Some((machine, id));
+        self.check_login(now, machine, id);
+    }
+
+    fn client_at(&self, machine: Machine, id: ConnectionId) -> Option<usize> {
+        let is_there = |client: &Client| client.connection == Some((machine, id));
+        self.clients.iter().find(|(_, client)| is_there(client)).map(|(number, _)| *number)
     }
 
     fn write(&mut self, now: Time, client: usize, bytes: &[u8]) {
@@ -284,12 +305,11 @@ impl Routers {
         let end = self.ends.get(&(to, from)).filter(|end| end.generation == generation);
         let (Some(end), Some(router)) = (end, self.routers.get_mut(&to)) else { return };
         if let Some(bytes) = bytes {
-            router.receive(now, end.id, &bytes);
-            if router.take_login(end.id).is_some() {
-                router.admit(now, end.id, Some(Arc::default()));
-            }
-            self.errors
-                .extend(router.connection(end.id).and_then(|it| it.closed()).map(String::from));
+            let id = end.id;
+            router.receive(now, id, &bytes);
+            self.check_login(now, to, id);
+            let closed = self.routers[&to].connection(id).and_then(|it| it.closed());
+            self.errors.extend(closed.map(String::from));
         } else {
             router.remove(end.id);
             self.ends.remove(&(to, from));
@@ -323,15 +343,28 @@ impl Routers {
                             Segment { from, to, generation: end.generation, bytes: Some(bytes) },
                         ));
                     }
-                } else if let Some((&client, _)) =
-                    self.clients.iter().find(|(_, it)| it.connection == Some((machine, id)))
+                } else if let Some((&number, client)) =
+                    self.clients.iter_mut().find(|(_, it)| it.connection == Some((machine, id)))
                 {
+                    let denial = self.denial.as_ref().filter(|denial| denial.client == number);
                     let mut input = Bytes::from(output);
-                    self.received.extend(
-                        std::iter::from_fn(|| read_message(&mut input)).map(|it| (client, it)),
+                    while let Some(message) = read_message(&mut input) {
+                        self.leaks.extend(denial.and_then(|denial| denial.check(&message)));
+                        self.received.push((number, message));
+                    }
+                    // A pull is refused alone, because each write of a client is followed by a flush.
+                    let is_refusal = denial.is_some() && Denial::is_refusal(&input);
+                    self.errors.extend(
+                        (!input.is_empty() && !is_refusal)
+                            .then(|| input.escape_ascii().to_string()),
                     );
-                    self.errors
-                        .extend((!input.is_empty()).then(|| input.escape_ascii().to_string()));
+                    // The router closes a client that loses a pull over a leaf connection.
+                    if denial.is_some()
+                        && router.connection(id).is_some_and(|it| it.closed().is_some())
+                    {
+                        router.remove(id);
+                        client.connection = None;
+                    }
                 }
             }
             // Written output ends congestions, and makes room.

@@ -1,17 +1,15 @@
 //! A right that ends takes with it what has begun under it.
 
-use jetwake::stream::header_field;
-use jetwake::subject::PULLER;
-
 use super::imports::{NEXT, Subjects};
 use super::*;
 use crate::SharingKind::Service;
+use crate::revocations::puller_of;
 use crate::{Destination, Mapping, ResponseType};
 
-const PULL_AGAIN: &str = "HMSG r 1 34 34|NATS/1.0 409 Leadership Change|||";
+pub(super) const PULL_AGAIN: &str = "HMSG r 1 34 34|NATS/1.0 409 Leadership Change|||";
 
 /// A user of `B` that may not publish to a subject.
-fn denied(subject: &str) -> User {
+pub(super) fn denied(subject: &str) -> User {
     let mut user = user_of("B");
     user.permissions.publish.deny = vec![subject.into()];
     user
@@ -23,7 +21,7 @@ fn hold(subject: &'static str) -> ClientCommand {
 
 /// The ways in which the right of a client of `B` to publish to a subject can end, or stay.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Change {
+pub(super) enum Change {
     Nothing,
     OtherDenial,
     Denial,
@@ -35,7 +33,7 @@ enum Change {
     LeavesBeforeExpiry,
 }
 
-const CHANGES: [Change; 9] = [
+pub(super) const CHANGES: [Change; 9] = [
     Change::Nothing,
     Change::OtherDenial,
     Change::Denial,
@@ -49,13 +47,13 @@ const CHANGES: [Change; 9] = [
 const LIFETIME: Duration = Duration::from_secs(1);
 
 impl Change {
-    const fn keeps_right(self) -> bool {
+    pub(super) const fn keeps_right(self) -> bool {
         matches!(self, Self::Nothing | Self::OtherDenial | Self::LeavesBeforeOtherReload)
     }
 }
 
 impl Mesh {
-    fn reload(&mut self, at: usize) {
+    pub(super) fn reload(&mut self, at: usize) {
         self.reload_keeping(at, false);
     }
 
@@ -65,13 +63,13 @@ impl Mesh {
     }
 
     /// A client of `B` on the first server, whose user expires.
-    fn mortal(&mut self, first: &str) -> At {
+    pub(super) fn mortal(&mut self, first: &str) -> At {
         let client = self.login(0, &User { expires: Some(NOW + LIFETIME), ..user_of("B") });
         assert_eq!(self.say(client, first), "");
         client
     }
 
-    fn undergo(&mut self, change: Change, client: At, subject: &str) {
+    pub(super) fn undergo(&mut self, change: Change, client: At, subject: &str) {
         use Change::{LeavesBeforeExpiry, LeavesBeforeOtherReload, LeavesBeforeReload};
         if matches!(change, LeavesBeforeReload | LeavesBeforeOtherReload | LeavesBeforeExpiry) {
             self.routers[0].close(client.1, "Client Closed");
@@ -196,10 +194,8 @@ fn the_nodes_end_the_pulls_of_a_client_whose_rights_change() {
             mesh.node_subscribes_in(1, "B", "$JS.>");
             let reader = mesh.member(1, "B", "SUB r 1|");
             let client = mesh.mortal(pull);
-            let request = mesh.node_messages_in(1, "B").remove(0);
-            let number = header_field(&request.header, PULLER).expect("the pull has a number");
-            let revocation =
-                ClientEvent::RevokePulls(str::from_utf8(number).unwrap().parse().unwrap());
+            let (request, number) = number_of_pull(&mut mesh, 1);
+            let revocation = ClientEvent::RevokePulls(number..=number);
             mesh.undergo(change, client, "$JS.>");
             let is_revoked = !change.keeps_right();
             assert_eq!(mesh.node_events_in(1, "B").contains(&revocation), is_revoked, "{change:?}");
@@ -271,22 +267,52 @@ fn a_pull_through_an_import_ends_when_a_mapping_leads_it_elsewhere() {
     }
 }
 
+/// The number in the header of the only message for a node.
+fn number_of_pull(mesh: &mut Mesh, at: usize) -> (ClientMessage, u64) {
+    let request = mesh.node_messages_in(at, "B").remove(0);
+    let number = puller_of(&request.header).expect("the pull has a number");
+    (request, number)
+}
+
 #[test]
-fn a_client_that_has_pulled_over_a_leaf_is_closed_when_its_permissions_change() {
-    const REMOTE: &str = "$JS.edge.API.CONSUMER.MSG.NEXT.S.C";
-    for (subject, user, is_closed) in [
-        (REMOTE, denied(REMOTE), true),
-        (REMOTE, user_of("B"), false),
-        (NEXT, denied(NEXT), false),
-        ("$JS.edge.API.INFO", denied(REMOTE), false),
-    ] {
-        let mut mesh = Mesh::sharing(&Subjects::default());
-        let leaf = mesh.spoke_as(1, "", &user_of("B"));
-        mesh.say(leaf, "LS+ $JS.>|");
-        let client = mesh.member(0, "B", &format!("SUB r 1|PUB {subject} r 0||"));
-        mesh.reload(0);
-        mesh.admit(client, Some(&user));
-        assert_eq!(mesh.closed(client), is_closed.then_some("Permissions Changed"), "{subject}");
+fn a_pull_that_a_leader_passes_on_before_it_learns_of_the_revocation_ends_at_its_successor() {
+    let mut mesh = Mesh::new(3, &Limits::default(), true);
+    mesh.node_subscribes_in(1, "B", NEXT);
+    let reader = mesh.member(2, "B", "SUB r 1|");
+    let client = mesh.mortal(&format!("PUB {NEXT} r 0||"));
+    let (request, _) = number_of_pull(&mut mesh, 1);
+    mesh.node_does(1, "B", ClientCommand::Unsubscribe { subject: NEXT.into(), queue: "".into() });
+    mesh.node_subscribes_in(2, "B", NEXT);
+    mesh.routes.retain(|[one, other]| (one.0, other.0) != (1, 0));
+    mesh.undergo(Change::Refusal, client, NEXT);
+    mesh.node_does(1, "B", ClientCommand::Reroute(request));
+    assert_eq!(mesh.node_messages_in(2, "B"), []);
+    assert_eq!(mesh.read(reader), PULL_AGAIN);
+}
+
+#[test]
+fn a_pull_ends_although_the_route_to_its_consumer_is_down_at_the_revocation() {
+    for returns in [true, false] {
+        let mut mesh = Mesh::new(2, &Limits::default(), true);
+        mesh.node_subscribes_in(1, "B", NEXT);
+        let [revoked, _] = ["a", "b"].map(|inbox| mesh.mortal(&format!("PUB {NEXT} {inbox} 0||")));
+        let pulls = mesh.node_messages_in(1, "B");
+        for (at, id) in mesh.routes.remove(0) {
+            mesh.routers[at].remove(id);
+        }
+        mesh.routers[0].expel(revoked.1, "Authorization Violation");
+        if returns {
+            mesh.link(1, 0);
+        }
+        mesh.routers[1].expire(NOW + Duration::from_secs(2));
+        let events = mesh.node_events_in(1, "B");
+        let is_ended = |pull: &ClientMessage| {
+            let number = puller_of(&pull.header).unwrap();
+            events.iter().any(
+                |event| matches!(event, ClientEvent::RevokePulls(all) if all.contains(&number)),
+            )
+        };
+        assert_eq!(Vec::from_iter(pulls.iter().map(is_ended)), [true, !returns]);
     }
 }
 

@@ -58,7 +58,7 @@ impl Model {
         let loses_gateway = is_client || message.stored.is_some();
         Arrival {
             receiver,
-            payload: message.payload.to_string(),
+            payload: format!("#{}", message.payload),
             to: (!is_client).then(|| message.to.clone()),
             shown: message.shown().into(),
             reply: if loses_gateway { without_gateway(&message.reply) } else { &message.reply }

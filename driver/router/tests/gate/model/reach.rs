@@ -457,9 +457,13 @@ impl Model {
                     any_covers(&rules.deny, without_gateway(message.shown())),
                 );
         };
+        // No leaf can create a consumer here, because the servers have no domain.
+        let is_stored_denied = any_covers(&rules.deny, without_gateway(message.shown()))
+            || any_covers(&leaf.deny_outgoing, without_gateway(message.shown()));
         to != PULL
             && !self.refuses(Case::SubscribeDenied, !rules.allow(to))
             && !self.refuses(Case::LeafDenyOutgoing, any_covers(&leaf.deny_outgoing, to))
+            && !self.refuses(Case::StoredSubjectDenied, is_stored_denied)
             && self.may_pass_between_leaves(message, leaf, peer.server)
     }
 

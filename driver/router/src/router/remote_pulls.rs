@@ -1,0 +1,77 @@
+//! Notes the [pulls that leave over a leaf connection](crate::remote_pulls), and ends them with their rights.
+
+use super::Router;
+use crate::ConnectionId;
+use crate::envelope::{Envelope, RoutingSubject};
+use crate::frame::Frame;
+use crate::policy::Policy;
+use crate::remote_pulls::{Notice, RemotePull, Source};
+use crate::subjects::{API, SERVICE_REPLY};
+
+impl Router {
+    /// Notes a connection's request if it is a pull that may leave the cluster.
+    #[inline]
+    pub(super) fn note_remote_pull(&mut self, id: ConnectionId, request: &Envelope<'_>) {
+        if self.branches.bytes() == 0 || request.reply.is_empty() || !self.may_leave(request) {
+            return;
+        }
+        let Some(policy) = self.connections.client(id).policy.clone() else { return };
+        let Some(notice) = Notice::of_request(request, policy.user.name.as_bytes()) else {
+            return;
+        };
+        // Otherwise a user could stop the deliveries to a subject that it may not even read.
+        let is_own_inbox =
+            notice.inbox.starts_with(SERVICE_REPLY) || policy.allows_delivery(notice.inbox, b"");
+        let (now, sender) = (self.connections.now(), self.connections.key(id));
+        if is_own_inbox && !self.remote_pulls.is_known(now, &notice, sender) {
+            self.broadcast(&Frame::RemotePull(notice));
+            self.remote_pulls.set(now, notice, Source::Sender(sender));
+            self.count_pulls();
+            self.connections.client_mut(id).has_open_requests = true;
+        }
+    }
+
+    fn may_leave(&self, &Envelope { space, to, .. }: &Envelope<'_>) -> bool {
+        let may_cross = !to.starts_with(API)
+            || self.identity.leaves.shares_api(self.accounts.public_name(space));
+        may_cross && self.table.any(space, to, |entry| !entry.leaves.is_empty())
+    }
+
+    /// Ends the pulls that a client's user loses with its new policy, also those of its earlier connections.
+    /// Returns whether the client itself has certainly made one.
+    pub(super) fn end_denied_remote_pulls(&mut self, id: ConnectionId, new: &Policy) -> bool {
+        let (client, sender) = (self.connections.client(id), Some(self.connections.key(id)));
+        let is_lost = |pull: &&RemotePull| {
+            pull.space == client.space
+                && pull.user == new.user.name
+                && client.may_publish(&pull.subject)
+                && !new.allows_publish(&pull.subject)
+        };
+        let lost = Vec::from_iter(self.remote_pulls.open().filter(is_lost).cloned());
+        let is_own = lost.iter().any(|pull| pull.is_certain() && pull.sender() == sender);
+        self.end_remote_pulls(lost);
+        is_own
+    }
+
+    /// Ends the pulls to a delivery's inbox that could no longer leave over the connection by which it has come.
+    #[inline]
+    pub(super) fn end_pulls_denied_to_leaf(&mut self, id: ConnectionId, delivery: &Envelope<'_>) {
+        let is_denied =
+            |pull: &&RemotePull| !self.gate().may_leave(id, RoutingSubject(&pull.subject));
+        let open = self.remote_pulls.open_at(delivery.space, &delivery.to);
+        self.end_remote_pulls(open.filter(is_denied).cloned().collect());
+    }
+
+    /// Ends these pulls on all servers, and has their clients pull again.
+    pub(super) fn end_remote_pulls(&mut self, pulls: Vec<RemotePull>) {
+        let now = self.connections.now();
+        for pull in pulls {
+            let notice = Notice { is_ended: true, ..pull.notice(now) };
+            self.broadcast(&Frame::RemotePull(notice));
+            self.remote_pulls.set(now, notice, Source::Server);
+            if pull.is_certain() {
+                self.report_ended_pull(pull.space, &pull.inbox);
+            }
+        }
+    }
+}
