@@ -84,7 +84,7 @@ impl AccountLimits {
     }
 
     /// The announcements for a new route.
-    pub(crate) fn announcements(&self) -> impl Iterator<Item = Frame<'static>> {
+    pub(crate) fn announcements(&self) -> impl Iterator<Item = Frame<'_>> {
         self.limited.iter().map(|(category, limited)| limited.announcement(*category))
     }
 

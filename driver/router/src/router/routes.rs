@@ -27,7 +27,7 @@ impl Router {
         }
         self.connections.set_time(now);
         let interest = self.subscriptions().describe_to_route();
-        let counts = self.account_limits.announcements().map(|frame| -> Frame<'_> { frame });
+        let counts = self.account_limits.announcements();
         let revoked =
             self.revocations.recent().map(|(space, puller)| Frame::RevokePulls(space, puller));
         let pulls = self.remote_pulls.all().filter(|pull| pull.is_owned_here());
