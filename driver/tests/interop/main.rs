@@ -35,7 +35,6 @@ mod clients;
 mod connection;
 mod consuming;
 mod delivery_parity;
-mod demo;
 mod differential;
 mod faults;
 mod features;

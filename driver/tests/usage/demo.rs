@@ -20,14 +20,14 @@ fn demo(dir: &Path, arguments: &[&str]) -> Command {
     command
 }
 
-/// The command lines of the nodes that run in a directory.
+/// The command lines of the servers that run in a directory.
 fn processes_of(dir: &Path) -> Vec<String> {
     let dir = utf8(dir);
     let entries = std::fs::read_dir("/proc").expect("the list of processes");
     let command = |entry: std::io::Result<std::fs::DirEntry>| {
         let line = std::fs::read(entry.ok()?.path().join("cmdline")).ok()?;
         let line = String::from_utf8_lossy(&line).replace('\0', " ");
-        (line.contains(dir) && line.contains(" node ")).then_some(line)
+        (line.contains(dir) && line.contains(" serve ")).then_some(line)
     };
     entries.filter_map(command).collect()
 }
@@ -101,14 +101,13 @@ fn nodes_that_do_not_run_are_named_and_the_directory_is_kept() {
     let options = Options {
         source: Source::Made { messages: 100, size: 1 },
         dir: Some(dir.path().to_owned()),
-        between: None,
         keep: false,
         quiet_stdout: true,
         program: "false".into(),
     };
     let ending = block_on(run(options, Clock::start()));
     let error = ending.error.expect("an error").to_string();
-    assert!(error.starts_with("node n1 exited unexpectedly, exit status: 1"), "{error}");
+    assert!(error.starts_with("server n1 exited unexpectedly, exit status: 1"), "{error}");
     assert!(!ending.summary.verified);
     assert!(ending.folder.expect("a folder").join("n1.log").exists());
 }

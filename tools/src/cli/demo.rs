@@ -1,13 +1,10 @@
-//! `jetwake demo`: runs three local nodes under load, kills some, and verifies the replicas.
+//! `jetwake demo`: runs three local servers under load, kills some, and verifies the replicas.
 
 use std::io::Write;
 use std::path::PathBuf;
 
 use crate::clock::Clock;
-use crate::demo::{
-    self, ConsumerFigures, Ending, FEWEST_MESSAGES, LARGEST_PAYLOAD, MOST_MESSAGES, Options, Source,
-};
-use crate::settings::RawTransport;
+use crate::demo::{self, Ending, FEWEST_MESSAGES, LARGEST_PAYLOAD, MOST_MESSAGES, Options, Source};
 use anyhow::{Context, anyhow};
 use clap::Args;
 
@@ -16,10 +13,11 @@ use super::{Failure, block_on, print_stderr};
 /// Default number of messages.
 const DEFAULT_MESSAGES: u64 = 200_000;
 
-/// Run a local three-node cluster through crashes and verify that no message is lost.
+/// Run three local servers through crashes and verify that no message is lost.
 ///
-/// Starts three nodes on free ports, with mutual TLS, and publishes to a stream with three
-/// replicas. At 40% of the messages a follower is killed. While it is down, messages are deleted, a
+/// Starts `jetwake serve` three times on free ports, with mutual TLS between the servers. A client
+/// creates a stream with three replicas, and publishes to it over the port for routes, as `jetwake
+/// pub` does. At 40% of the messages a follower is killed. While it is down, messages are deleted, a
 /// subject is purged and the leader compacts its log, so the follower needs a stream catchup when
 /// it restarts. At 75% the leader is killed, and the client continues with the new leader. Every
 /// replica is then read back and compared with the acknowledged messages. Finally, a durable consumer
@@ -57,15 +55,6 @@ pub(super) struct DemoArguments {
     #[arg(long)]
     keep: bool,
 
-    /// Transport between the nodes: tcp, or nats to go through a NATS server.
-    #[arg(long, value_name = "TRANSPORT", default_value = "tcp")]
-    transport: RawTransport,
-
-    /// The URL of a plain NATS server, such as nats://127.0.0.1:4222.
-    #[cfg(feature = "nats")]
-    #[arg(long, value_name = "URL", required_if_eq("transport", "nats"))]
-    server: Option<String>,
-
     /// Print the result on stdout as one JSON object, and everything else on stderr.
     #[arg(long)]
     json: bool,
@@ -74,18 +63,17 @@ pub(super) struct DemoArguments {
 const AFTER: &str = "\
 The figures in the summary and in --json:
   publish   throughput and p50/p99 latency over the first 40% of the messages, before any fault.
-            A message is acknowledged after an fsync on two of the three nodes. Latency runs from
+            A message is acknowledged after an fsync on two of the three servers. Latency runs from
             passing a message to the client until its acknowledgement
   catchup   messages, deletes and bytes that the restarted follower received in its stream catchup,
             and the time from its request to its completion
   failover  time from the SIGKILL of the leader to the new leader's first acknowledgement
-  memory    peak resident memory of each node
+  memory    peak resident memory of each server
   consumer  messages whose ack was confirmed, and those delivered again. A message that was not
             acknowledged when the consumer's leader died must be; one with a confirmed ack must not";
 
 pub(super) fn run(arguments: DemoArguments) -> Result<(), Failure> {
-    let between = nats_url(&arguments)?;
-    let DemoArguments { messages, size, input, dir, keep, json, .. } = arguments;
+    let DemoArguments { messages, size, input, dir, keep, json } = arguments;
     let source = match input {
         Some(file) => Source::Lines { file, most: messages },
         None => Source::Made {
@@ -94,11 +82,9 @@ pub(super) fn run(arguments: DemoArguments) -> Result<(), Failure> {
         },
     };
     let program = std::env::current_exe().context("cannot locate the jetwake executable")?;
-    let options = Options { source, dir, between, keep, quiet_stdout: json, program };
-    let mut consumer = ConsumerFigures::default();
-    let run = demo::run_with_figures(options, Clock::start(), &mut consumer);
-    let ending = block_on(async { Ok(run.await) })?;
-    print(&ending, consumer, json)?;
+    let options = Options { source, dir, keep, quiet_stdout: json, program };
+    let ending = block_on(async { Ok(demo::run(options, Clock::start()).await) })?;
+    print(&ending, json)?;
     let Ending { summary, folder, error } = ending;
     let kept = folder.map(|folder| format!("the data is kept in {}", folder.display()));
     match (error, kept) {
@@ -118,39 +104,15 @@ pub(super) fn run(arguments: DemoArguments) -> Result<(), Failure> {
     }
 }
 
-/// Returns the URL of the NATS server that carries the nodes' traffic, or `None` for TCP.
-#[cfg(feature = "nats")]
-fn nats_url(arguments: &DemoArguments) -> Result<Option<String>, Failure> {
-    match (arguments.transport, &arguments.server) {
-        (RawTransport::Tcp, Some(_)) => {
-            Err(Failure::Usage("--server requires --transport nats".into()))
-        }
-        (_, server) => Ok(server.clone()),
-    }
-}
-
-#[cfg(not(feature = "nats"))]
-#[allow(clippy::unnecessary_wraps, reason = "it can fail with the nats feature")]
-fn nats_url(_: &DemoArguments) -> Result<Option<String>, Failure> {
-    Ok(None)
-}
-
-fn print(ending: &Ending, consumer: ConsumerFigures, json: bool) -> std::io::Result<()> {
-    #[derive(serde::Serialize)]
-    struct Results<'a> {
-        #[serde(flatten)]
-        summary: &'a demo::Summary,
-        consumer: ConsumerFigures,
-    }
+/// Prints the summary: as text unless the run ended early, and as JSON on request.
+fn print(ending: &Ending, json: bool) -> std::io::Result<()> {
     let (mut out, mut err) = (std::io::stdout().lock(), std::io::stderr());
-    let mut text: &mut dyn Write = if json { &mut err } else { &mut out };
-    demo::tell(ending, &mut text)?;
+    let text: &mut dyn Write = if json { &mut err } else { &mut out };
     if ending.error.is_none() {
-        writeln!(text, "{}", consumer.to_line())?;
+        writeln!(text, "\n{}", ending.summary.to_lines().join("\n"))?;
     }
     if json {
-        let results = serde_json::to_string(&Results { summary: &ending.summary, consumer })?;
-        writeln!(out, "{results}")?;
+        writeln!(out, "{}", ending.summary.to_json())?;
     }
     out.flush()
 }

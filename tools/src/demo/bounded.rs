@@ -16,25 +16,23 @@ use jetwake::event::Request;
 use jetwake::ids::Sequence;
 use jetwake::sorted::SortedMap;
 use jetwake::wire::ApiError;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use super::DemoError;
-use super::faults::{RETRY_DELAY, STEP_TIMEOUT, hung, is_transient, leader};
 use super::nodes::{Nodes, SERVERS};
 use super::progress::ProgressGate;
 use super::replica::View;
 use super::reporter::Reporter;
+use super::requests::{RETRY_DELAY, STEP_TIMEOUT, hung, is_transient, leader, request_leader};
 use crate::client::{Client, refusal};
 
 /// The stream's name.
 pub(super) const STREAM: &str = "BOUNDED";
-/// The stream's subjects.
-pub(super) const SUBJECT_FILTER: &str = "bounded.>";
 /// The stream's `max_msgs`.
-pub(super) const MAX_MESSAGES: u64 = 64;
+const MAX_MESSAGES: u64 = 64;
 /// The stream's `max_msgs_per_subject`.
-pub(super) const MAX_PER_SUBJECT: u64 = 10;
+const MAX_PER_SUBJECT: u64 = 10;
 
 /// Number of batches: one for each percent of the main workload.
 const ROUNDS: u64 = 100;
@@ -48,6 +46,16 @@ const SNAPSHOT_ROUND: u64 = 55;
 const PURGE_ROUND: u64 = 70;
 /// Number of attempts after which a refusal for an incomplete batch is an error.
 const MAX_ATTEMPTS: u64 = 10;
+
+/// Returns the stream's configuration.
+pub(super) fn stream_config() -> Value {
+    json!({
+        "subjects": ["bounded.>"],
+        "max_msgs": MAX_MESSAGES,
+        "max_msgs_per_subject": MAX_PER_SUBJECT,
+        "allow_atomic": true,
+    })
+}
 
 /// The client's plan for a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,9 +116,9 @@ impl Bounded<'_> {
             if round == SNAPSHOT_ROUND {
                 // The leader compacts its log, so the stopped follower needs a stream catchup.
                 let step = "taking a snapshot of the second stream";
-                self.request_leader(&mut client, step, &Request::Snapshot).await?;
+                request_leader(self.nodes, STREAM, step, &Request::Snapshot).await?;
             } else if round == PURGE_ROUND {
-                self.purge(&mut client, &mut expected).await?;
+                self.purge(&mut expected).await?;
             }
             match plan(round) {
                 Plan::Commit => self.commit(&mut client, round, &mut expected).await?,
@@ -169,7 +177,10 @@ impl Bounded<'_> {
         attempt: u64,
     ) -> Result<Sent, DemoError> {
         const STEP: &str = "publishing batches";
-        let mut connected = self.leader(client, STEP).await?;
+        let mut connected = match client.take() {
+            Some(connected) => connected,
+            None => leader(self.nodes, STREAM, STEP).await?,
+        };
         let response = timeout(STEP_TIMEOUT, send_batch(&mut connected, round, attempt)).await;
         let sent =
             response.map_err(|_| hung(STEP, format!("{} did not respond", connected.server())))?;
@@ -185,51 +196,18 @@ impl Bounded<'_> {
         }
     }
 
-    /// Returns the previous connection, or a new one to the current leader.
-    async fn leader(&self, client: &mut Option<Client>, step: &str) -> Result<Client, DemoError> {
-        match client.take() {
-            Some(client) => Ok(client),
-            None => leader(self.nodes, STREAM, step).await,
-        }
-    }
-
     /// Purges one subject up to the last acknowledged message.
-    async fn purge(
-        &self,
-        client: &mut Option<Client>,
-        expected: &mut ExpectedState,
-    ) -> Result<(), DemoError> {
+    async fn purge(&self, expected: &mut ExpectedState) -> Result<(), DemoError> {
         let (filter, before) = (subject(PURGE_ROUND, 1), expected.last + 1);
         let request = Request::Purge {
             filter: Bytes::from(filter.clone()),
             before: Sequence::new(before),
             keep: 0,
         };
-        self.request_leader(client, "purging a subject of the second stream", &request).await?;
+        request_leader(self.nodes, STREAM, "purging a subject of the second stream", &request)
+            .await?;
         expected.purge(&filter, before);
         Ok(())
-    }
-
-    /// Sends a request to the current leader, retrying until it succeeds.
-    async fn request_leader(
-        &self,
-        client: &mut Option<Client>,
-        step: &str,
-        request: &Request,
-    ) -> Result<Value, DemoError> {
-        let response = async {
-            loop {
-                let mut connected = self.leader(client, step).await?;
-                if let Ok(answer) = connected.request_json(STREAM, request).await {
-                    *client = Some(connected);
-                    return Ok(answer);
-                }
-                sleep(RETRY_DELAY).await;
-            }
-        };
-        let response = timeout(STEP_TIMEOUT, response).await;
-        response
-            .unwrap_or_else(|_| Err(hung(step, "the leader did not complete the request".into())))
     }
 
     /// Prints the outcomes of the batches.

@@ -12,15 +12,17 @@ use jetwake::event::Request;
 use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::wire::ApiError;
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::DemoError;
-use super::faults::{self, RETRY_DELAY, STEP_TIMEOUT, client_error, hung, is_transient};
 use super::nodes::{Nodes, SERVERS};
 use super::reporter::{Reporter, format_duration};
+use super::requests::{
+    RETRY_DELAY, STEP_TIMEOUT, api, client_error, create, create_stream, hung, is_transient, leader,
+};
 use crate::client::publisher::{Publisher, PublisherSettings, message_id_header};
-use crate::client::{Client, ClientError, META_GROUP, refusal};
+use crate::client::{Client, ClientError, refusal};
 
 const STREAM: &str = "JOBS";
 const SUBJECT: &str = "jobs";
@@ -33,7 +35,7 @@ const PULL_EXPIRY: Duration = Duration::from_millis(250);
 
 /// The results of the consumer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct ConsumerFigures {
+pub struct ConsumerFigures {
     /// Messages in its stream.
     messages: u64,
     /// Messages that arrived intact, and whose ack was confirmed.
@@ -52,7 +54,7 @@ impl ConsumerFigures {
     }
 
     /// The consumer's line in the summary.
-    pub(crate) fn to_line(self) -> String {
+    pub(super) fn to_line(self) -> String {
         format!(
             "consumer: {} of {} messages received and acknowledged through the death of its \
              leader; {} redelivered, {} after a confirmed ack, {} changed",
@@ -149,14 +151,13 @@ impl Record {
 /// Runs the consumer to the end of its stream. The node that it kills stays down.
 pub(super) async fn run(nodes: &Nodes, reporter: &Reporter) -> Result<ConsumerFigures, DemoError> {
     const STEP: &str = "consuming";
-    let config = json!({ "name": STREAM, "subjects": [SUBJECT], "num_replicas": SERVERS.len() });
-    create(nodes, format!("STREAM.CREATE.{STREAM}"), config).await?;
+    create_stream(nodes, STREAM, json!({ "subjects": [SUBJECT] })).await?;
     let mut record = Record { published: publish(nodes).await?, ..Record::default() };
     let (name, ack_wait) = (&CONSUMER[STREAM.len() + 1..], ACK_WAIT.as_nanos() as u64);
     let config = json!({ "durable_name": name, "ack_policy": "explicit", "ack_wait": ack_wait });
     let request = json!({ "stream_name": STREAM, "config": config });
-    create(nodes, format!("CONSUMER.CREATE.{CONSUMER}"), request).await?;
-    let mut client = leader(nodes, CONSUMER).await?;
+    create(nodes, &format!("CONSUMER.CREATE.{CONSUMER}"), &request).await?;
+    let mut client = leader(nodes, CONSUMER, STEP).await?;
     reporter.line(&format!(
         "created stream {STREAM} with {} messages, and a durable consumer that {} leads",
         HumanCount(MESSAGES),
@@ -173,7 +174,7 @@ pub(super) async fn run(nodes: &Nodes, reporter: &Reporter) -> Result<ConsumerFi
             }
             Ok(Err(_)) | Err(_) => {
                 sleep(RETRY_DELAY).await;
-                client = leader(nodes, CONSUMER).await?;
+                client = leader(nodes, CONSUMER, STEP).await?;
             }
         }
         let confirmed = HumanCount(record.confirmed.len() as u64);
@@ -204,7 +205,7 @@ pub(super) async fn run(nodes: &Nodes, reporter: &Reporter) -> Result<ConsumerFi
                  with {batch} more messages in progress"
             ));
             (has_killed, killed_at) = (true, Some(Instant::now()));
-            client = leader(nodes, CONSUMER).await?;
+            client = leader(nodes, CONSUMER, STEP).await?;
         }
     }
 }
@@ -213,7 +214,6 @@ pub(super) async fn run(nodes: &Nodes, reporter: &Reporter) -> Result<ConsumerFi
 async fn publish(nodes: &Nodes) -> Result<SortedMap<u64, String>, DemoError> {
     let step = format!("publishing to {STREAM}");
     let settings = PublisherSettings { window: MESSAGES as usize, ..PublisherSettings::default() };
-    drop(leader(nodes, STREAM).await?);
     let mut publisher = Publisher::new(nodes.addresses(), nodes.access().clone(), STREAM, settings);
     let text = |number| format!("job {number}");
     for text in (0..MESSAGES).map(text) {
@@ -230,38 +230,6 @@ async fn publish(nodes: &Nodes) -> Result<SortedMap<u64, String>, DemoError> {
         Err(why) => Err(DemoError::Refused { what: step.clone(), why }),
     });
     stored.collect()
-}
-
-/// Asks the meta group to create a stream or consumer. It refuses while it has not heard from all
-/// servers, so every error is retried.
-async fn create(nodes: &Nodes, subject: String, body: Value) -> Result<(), DemoError> {
-    let request = api(format!("$JS.API.{subject}"), body.to_string());
-    let mut last = "the meta group did not respond".to_owned();
-    let created = timeout(STEP_TIMEOUT, async {
-        while let Err(why) =
-            leader(nodes, META_GROUP).await?.request_json(META_GROUP, &request).await
-        {
-            last = why.to_string();
-            sleep(RETRY_DELAY).await;
-        }
-        Ok(())
-    });
-    created.await.unwrap_or_else(|_| Err(hung(&subject, last)))
-}
-
-/// Connects to a group's leader. The nodes may not have opened a new group yet.
-async fn leader(nodes: &Nodes, group: &str) -> Result<Client, DemoError> {
-    let (step, started) = (format!("finding the leader of {group}"), Instant::now());
-    loop {
-        match faults::leader(nodes, group, &step).await {
-            Err(_) if started.elapsed() < STEP_TIMEOUT => sleep(RETRY_DELAY).await,
-            found => return found,
-        }
-    }
-}
-
-fn api(subject: impl Into<Bytes>, payload: String) -> Request {
-    Request::Api { client: Bytes::new(), subject: subject.into(), payload: payload.into() }
 }
 
 fn error_in(answer: &Answer) -> Option<ApiError> {

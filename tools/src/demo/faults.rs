@@ -9,7 +9,6 @@ use jetwake::command::Answer;
 use jetwake::event::Request;
 use jetwake::ids::Sequence;
 use jetwake::sorted::SortedSet;
-use jetwake::wire::ApiError;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
@@ -19,17 +18,15 @@ use super::nodes::{Nodes, SERVERS};
 use super::progress::{FOLLOWER_KILLED, FOLLOWER_RESTARTED, LEADER_KILLED, ProgressGate};
 use super::replica::{Catchup, View};
 use super::reporter::{Reporter, format_duration};
+use super::requests::{
+    RETRY_DELAY, STEP_TIMEOUT, hung, is_transient, leader, ready, request_leader, view,
+};
 use super::workload::{STREAM, subject};
-use crate::client::{Client, ClientError, refusal};
+use crate::client::{Client, refusal};
 use crate::clock::Clock;
 
-/// Time limit for a step. For a step whose duration grows with the number of messages, it limits
-/// the time without progress.
-pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between polls of a node's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// Delay before a retry.
-pub(super) const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Maximum attempts to restart a node while another process briefly holds its port.
 const MAX_STARTS: usize = 20;
 /// Maximum delete requests in flight.
@@ -97,13 +94,14 @@ impl FaultInjector<'_> {
         let subject = subject(PURGED_SUBJECT);
         let purge =
             Request::Purge { filter: subject.clone(), before: Sequence::new(before), keep: 0 };
-        let (_, answer) = self.request_leader("purging a subject", &purge).await?;
+        let (_, answer) = request_leader(self.nodes, STREAM, "purging a subject", &purge).await?;
         self.ledger.borrow_mut().purged(PURGED_SUBJECT, before);
         let purged = answer.get("purged").and_then(Value::as_u64).unwrap_or_default();
         let (count, subject) = (HumanCount(purged), String::from_utf8_lossy(&subject).into_owned());
         self.reporter.line(&format!("purged subject {subject}: {count} messages"));
 
-        let (leader, _) = self.request_leader("taking a snapshot", &Request::Snapshot).await?;
+        let (leader, _) =
+            request_leader(self.nodes, STREAM, "taking a snapshot", &Request::Snapshot).await?;
         // The other follower may become the leader before the restart, so compact its log too.
         let other = (0..SERVERS.len()).find(|node| *node != stopped && SERVERS[*node] != leader);
         if let Some(other) = other {
@@ -234,29 +232,6 @@ impl FaultInjector<'_> {
         }
     }
 
-    /// Sends a request to the current leader, retrying after transient errors. Returns the leader's
-    /// name and its response.
-    async fn request_leader(
-        &self,
-        step: &str,
-        request: &Request,
-    ) -> Result<(String, Value), DemoError> {
-        let response = async {
-            loop {
-                let mut client = leader(self.nodes, STREAM, step).await?;
-                match client.request_json(STREAM, request).await {
-                    Ok(answer) => return Ok((client.server().to_owned(), answer)),
-                    Err(ClientError::Refused(error)) if !is_transient(&error) => {
-                        return Err(DemoError::Refused { what: step.into(), why: error });
-                    }
-                    Err(_) => sleep(RETRY_DELAY).await,
-                }
-            }
-        };
-        let response = timeout(STEP_TIMEOUT, response).await;
-        response.unwrap_or_else(|_| Err(hung(step, "the leader did not respond".into())))
-    }
-
     /// Deletes every [`DELETED_EVERY`]th sequence up to `through`, and returns their number.
     async fn delete_all(&self, through: u64) -> Result<u64, DemoError> {
         const STEP: &str = "deleting messages";
@@ -341,61 +316,4 @@ impl Deletes {
         }
         Ok(still_leader)
     }
-}
-
-/// Connects to a group's leader.
-pub(super) async fn leader(nodes: &Nodes, group: &str, step: &str) -> Result<Client, DemoError> {
-    let (addresses, access) = (nodes.addresses(), nodes.access());
-    let found = Client::connect_to_leader(&addresses, access, group, STEP_TIMEOUT).await;
-    found.map_err(|why| client_error(step, why))
-}
-
-/// Waits until a started node accepts a connection.
-pub(super) async fn ready(nodes: &Nodes, node: usize) -> Result<Client, DemoError> {
-    let server = SERVERS[node];
-    let step = format!("starting {server}");
-    let (address, mut last) = (nodes.address(node), String::new());
-    let connected = timeout(STEP_TIMEOUT, async {
-        loop {
-            nodes.check(node)?;
-            match Client::connect(&address, nodes.access()).await {
-                Ok(client) => return Ok(client),
-                Err(error) => last = error.to_string(),
-            }
-            sleep(RETRY_DELAY).await;
-        }
-    });
-    let client = connected.await.unwrap_or_else(|_| Err(hung(&step, last)))?;
-    nodes.monitor(node);
-    Ok(client)
-}
-
-/// Requests the state of a node's replica of a stream.
-pub(super) async fn view(client: &mut Client, stream: &str, step: &str) -> Result<View, DemoError> {
-    let server = client.server().to_owned();
-    loop {
-        match timeout(STEP_TIMEOUT, client.info(stream)).await {
-            Ok(Ok(info)) => return Ok(View::from_json(&info)),
-            Ok(Err(ClientError::Refused(error))) if is_transient(&error) => {
-                sleep(RETRY_DELAY).await
-            }
-            Ok(Err(why)) => return Err(client_error(step, why)),
-            Err(_) => return Err(hung(step, format!("{server} did not respond"))),
-        }
-    }
-}
-
-/// Whether a retry, later or on another node, may succeed.
-pub(super) fn is_transient(error: &ApiError) -> bool {
-    error.is(&ApiError::CLUSTER_NOT_LEADER)
-        || error.is(&ApiError::CLUSTER_NOT_AVAIL)
-        || error.is(&ApiError::INSUFFICIENT_RESOURCES)
-}
-
-pub(super) fn client_error(step: &str, why: ClientError) -> DemoError {
-    DemoError::Client { step: step.into(), why }
-}
-
-pub(super) fn hung(step: &str, how: String) -> DemoError {
-    DemoError::Hung { step: step.into(), patience: STEP_TIMEOUT, how }
 }

@@ -1,14 +1,15 @@
-//! The demo: three local nodes under load, with crashes, followed by a check of every replica.
+//! The demo: three local servers under load, with crashes, followed by a check of every replica.
 //!
-//! Each node is a separate process with real sockets and files. A client publishes and keeps a
-//! ledger of the acknowledgements, while first a follower and then the leader is killed and
-//! restarted. A second client sends atomic batches to a stream with limits. Every replica is then
-//! read back and compared with what the two clients expect. Finally, a durable consumer reads a third
-//! stream while its leader is killed.
+//! Each server is a process of `jetwake serve`, with real sockets and files. A client creates two
+//! streams. It publishes to the first and keeps a ledger of the acknowledgements, while first a
+//! follower and then the leader is killed and restarted. A second client sends atomic batches to
+//! the other stream, which has limits. Every replica is then read back and compared with what the
+//! two clients expect. Finally, a durable consumer reads a third stream while its leader is killed.
 //!
-//! `nodes` manages the processes, `workload` generates the messages, `progress` paces them,
-//! `publishing` is the first client, `bounded` the second, and `faults` injects the failures.
-//! `readback` and `verify` check the replicas, and `consuming` runs the consumer.
+//! `nodes` manages the processes, and `requests` talks to them. `workload` generates the messages,
+//! `progress` paces them, `publishing` is the first client, `bounded` the second, and `faults`
+//! injects the failures. `readback` and `verify` check the replicas, and `consuming` runs the
+//! consumer.
 
 mod bounded;
 mod consuming;
@@ -20,6 +21,7 @@ mod publishing;
 mod readback;
 mod replica;
 mod reporter;
+mod requests;
 mod run_dir;
 mod summary;
 mod verify;
@@ -42,18 +44,19 @@ use crate::transport::certificates::CertificateError;
 use crate::transport::tls::TlsError;
 
 use bounded::{Bounded, ExpectedState};
-use faults::{FaultInjector, FaultMetrics, ready};
+use faults::{FaultInjector, FaultMetrics};
 use ledger::Ledger;
-use nodes::{ELECTION_MAX, Nodes, SERVERS};
+use nodes::{Nodes, SERVERS};
 use progress::ProgressGate;
 use publishing::{Baseline, Publishing, WINDOW};
 use reporter::{Reporter, format_duration};
+use requests::{create_stream, ready};
 use run_dir::RunDir;
 use summary::rounded;
 use verify::Verdict;
 use workload::{STREAM, SUBJECTS, Workload};
 
-pub(crate) use consuming::ConsumerFigures;
+pub use consuming::ConsumerFigures;
 pub use summary::{BoundedFigures, CatchupFigures, Failover, Memory, Publish, Summary};
 pub use workload::{FEWEST_MESSAGES, LARGEST_PAYLOAD, MOST_MESSAGES, Source};
 
@@ -67,9 +70,6 @@ pub struct Options {
     pub source: Source,
     /// The parent of the demo's directory. Defaults to the system's temporary directory.
     pub dir: Option<PathBuf>,
-    /// The URL of a NATS server that carries the traffic between the nodes. With `None`, they
-    /// connect directly over TCP.
-    pub between: Option<String>,
     /// Whether to keep the demo's directory after a successful run.
     pub keep: bool,
     /// Whether to print progress on stderr instead of stdout.
@@ -111,7 +111,7 @@ pub enum DemoError {
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// A node exited unexpectedly.
-    #[error("node {server} exited unexpectedly, {status}; its log ends with:\n{log}")]
+    #[error("server {server} exited unexpectedly, {status}; its log ends with:\n{log}")]
     Ended {
         /// The node's name.
         server: &'static str,
@@ -157,15 +157,6 @@ pub enum DemoError {
 /// Must be called inside a tokio runtime with I/O and time enabled, preferably a single-threaded
 /// one.
 pub async fn run(options: Options, clock: Clock) -> Ending {
-    run_with_figures(options, clock, &mut ConsumerFigures::default()).await
-}
-
-/// Like [`run`], and sets the consumer's figures, for which [`Summary`] has no field.
-pub(crate) async fn run_with_figures(
-    options: Options,
-    clock: Clock,
-    consumer: &mut ConsumerFigures,
-) -> Ending {
     let mut summary = Summary::default();
     let reporter = Reporter::new(clock, options.quiet_stdout);
     let dir = match RunDir::create(options.dir.as_deref()) {
@@ -174,11 +165,11 @@ pub(crate) async fn run_with_figures(
     };
     let demo = Demo { clock, reporter: &reporter, options: &options, dir: &dir };
     let result = tokio::select! {
-        result = demo.run(&mut summary, consumer) => result,
+        result = demo.run(&mut summary) => result,
         error = interrupted() => Err(error),
     };
     let (verified, mut error) = match result {
-        Ok(verdict) => (verdict.is_verified() && consumer.is_verified(), None),
+        Ok(verdict) => (verdict.is_verified() && summary.consumer.is_verified(), None),
         Err(error) => (false, Some(error)),
     };
     summary.verified = verified;
@@ -217,20 +208,11 @@ struct Demo<'a> {
 }
 
 impl Demo<'_> {
-    async fn run(
-        self,
-        summary: &mut Summary,
-        consumer: &mut ConsumerFigures,
-    ) -> Result<Verdict, DemoError> {
+    async fn run(self, summary: &mut Summary) -> Result<Verdict, DemoError> {
         let workload = Workload::new(self.options.source.clone())?;
-        let now = self.clock.now();
-        let nodes = Nodes::prepare(
-            self.dir.path(),
-            &self.options.program,
-            self.options.between.clone(),
-            now,
-        )?;
+        let nodes = Nodes::prepare(self.dir.path(), &self.options.program, self.clock.now())?;
         self.start(&nodes).await?;
+        nodes.watch(self.create_streams(&nodes)).await?;
         let ledger = RefCell::new(Ledger::new(workload.messages()));
         let expected = nodes.watch(self.publish(&nodes, &workload, &ledger, summary)).await?;
         let ledger = ledger.into_inner();
@@ -238,13 +220,13 @@ impl Demo<'_> {
         summary.lost = verdict.lost;
         summary.duplicates = verdict.duplicates;
         summary.replicas_identical = verdict.identical;
-        *consumer = nodes.watch(consuming::run(&nodes, self.reporter)).await?;
+        summary.consumer = nodes.watch(consuming::run(&nodes, self.reporter)).await?;
         nodes.stop_all().await?;
         summary.memory.peak_bytes_per_node = nodes.peaks().to_vec();
         Ok(verdict)
     }
 
-    /// Starts the nodes and waits until they have a leader.
+    /// Starts the nodes and waits until they accept connections.
     async fn start(&self, nodes: &Nodes) -> Result<(), DemoError> {
         let mut starts = 1;
         loop {
@@ -262,9 +244,19 @@ impl Demo<'_> {
         }
         let addresses: Vec<_> = nodes.addresses().iter().map(ToString::to_string).collect();
         let dir = self.dir.path().display();
-        self.reporter.line(&format!("started {}; data in {dir}", addresses.join(", ")));
-        let leader = nodes.watch(faults::leader(nodes, STREAM, "electing a leader")).await?;
-        self.reporter.line(&format!("{} is the leader", leader.server()));
+        let addresses = addresses.join(", ");
+        self.reporter.line(&format!("started `jetwake serve` as {addresses}; data in {dir}"));
+        Ok(())
+    }
+
+    /// Creates the two streams that are published to during the faults.
+    async fn create_streams(&self, nodes: &Nodes) -> Result<(), DemoError> {
+        for (stream, config) in
+            [(STREAM, workload::stream_config()), (bounded::STREAM, bounded::stream_config())]
+        {
+            let leader = create_stream(nodes, stream, config).await?;
+            self.reporter.line(&format!("created stream {stream}, which {leader} leads"));
+        }
         Ok(())
     }
 
@@ -280,11 +272,7 @@ impl Demo<'_> {
         self.reporter.line(&format!(
             "publishing {what} to {SUBJECTS} subjects, with up to {window} in flight"
         ));
-        let settings = PublisherSettings {
-            window: WINDOW,
-            silence: ELECTION_MAX * 5,
-            ..PublisherSettings::default()
-        };
+        let settings = PublisherSettings { window: WINDOW, ..PublisherSettings::default() };
         let publisher = Publisher::new(nodes.addresses(), nodes.access().clone(), STREAM, settings);
         let (clock, reporter) = (self.clock, self.reporter);
         let gate = &ProgressGate::new(workload.messages());
@@ -374,16 +362,4 @@ fn publish_figures(baseline: &Baseline) -> Publish {
         p50_milliseconds: rounded(baseline.p50_milliseconds),
         p99_milliseconds: rounded(baseline.p99_milliseconds),
     }
-}
-
-/// Writes the summary as text. Writes nothing if the run ended with an error.
-#[doc(alias = "print_summary")]
-pub fn tell(ending: &Ending, out: &mut impl std::io::Write) -> std::io::Result<()> {
-    if ending.error.is_none() {
-        writeln!(out)?;
-        for line in ending.summary.to_lines() {
-            writeln!(out, "{line}")?;
-        }
-    }
-    Ok(())
 }

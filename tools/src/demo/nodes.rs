@@ -1,4 +1,4 @@
-//! Starts, monitors, kills and stops the three node processes.
+//! Starts, monitors, kills and stops the three processes of `jetwake serve`.
 //!
 //! Each node's stdin is a pipe from the demo, and the node exits when the pipe closes. No node
 //! therefore outlives the demo, even if the demo is killed.
@@ -6,7 +6,6 @@
 use std::cell::{Cell, RefCell};
 use std::fs::{self, File};
 use std::io;
-use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -15,27 +14,13 @@ use std::time::Duration;
 use jetwake::time::Time;
 use tokio::time::sleep;
 
-use super::workload::{STREAM, SUBJECT_FILTER};
-use super::{DemoError, bounded};
+use super::DemoError;
 use crate::client::{Access, NodeAddress};
 use crate::transport::certificates::Authority;
-use crate::transport::tls::Security;
+use crate::transport::tls::{Security, TlsFiles};
 
 /// The names of the servers.
 pub(super) const SERVERS: [&str; 3] = ["n1", "n2", "n3"];
-/// Timers much shorter than nats-server's, to keep the demo short.
-const TIMERS: &str = "\
-election_min = \"500ms\"
-election_max = \"1s\"
-heartbeat = \"100ms\"
-lost_quorum = \"2s\"
-log_catchup_stall = \"1s\"
-catchup_start = \"1s\"
-catchup_silence = \"5s\"
-catchup_retry = \"500ms\"
-";
-/// The maximum election timeout. Must match `TIMERS`.
-pub(super) const ELECTION_MAX: Duration = Duration::from_secs(1);
 /// Interval between checks of a process that is expected to exit.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Interval between checks of the running processes.
@@ -52,9 +37,6 @@ const PORT_TAKEN: &str = "cannot listen on";
 pub(super) struct Nodes {
     dir: PathBuf,
     program: PathBuf,
-    cluster: String,
-    /// The NATS server that carries the nodes' traffic, or `None` for TCP.
-    nats_url: Option<String>,
     access: Access,
     nodes: [Node; 3],
 }
@@ -62,7 +44,9 @@ pub(super) struct Nodes {
 /// One server, running or not.
 #[derive(Debug)]
 struct Node {
+    /// The address of its port for routes.
     address: Cell<SocketAddr>,
+    tls: TlsFiles,
     child: RefCell<Option<Child>>,
     /// Whether an exit of the process is an error.
     monitored: Cell<bool>,
@@ -72,30 +56,24 @@ struct Node {
 
 impl Nodes {
     /// Creates the certificates in `dir`. Starts no process.
-    pub(super) fn prepare(
-        dir: &Path,
-        program: &Path,
-        nats_url: Option<String>,
-        now: Time,
-    ) -> Result<Self, DemoError> {
+    pub(super) fn prepare(dir: &Path, program: &Path, now: Time) -> Result<Self, DemoError> {
         let certificates = dir.join("certificates");
         let authority = Authority::open(&certificates, now, 365)?;
-        for server in SERVERS {
-            authority.certify_server(server, &[])?;
-        }
+        let [n1, n2, n3] = SERVERS.map(|server| authority.certify_server(server, &[]));
         let security = Security::load(&authority.certify_client("client")?)?;
         // A unique cluster name keeps out another demo's nodes, should they reuse a port.
         let cluster = format!("demo-{}", std::process::id());
-        let access = Access { name: "demo".into(), cluster: cluster.clone(), security };
+        let access = Access { name: "demo".into(), cluster, security };
         let unassigned = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let node = || Node {
+        let node = |tls| Node {
             address: Cell::new(unassigned),
+            tls,
             child: RefCell::new(None),
             monitored: Cell::new(false),
             peak: Cell::new(None),
         };
         let (dir, program) = (dir.to_owned(), program.to_owned());
-        Ok(Self { dir, program, cluster, nats_url, access, nodes: [node(), node(), node()] })
+        Ok(Self { dir, program, access, nodes: [n1?, n2?, n3?].map(node) })
     }
 
     /// Returns the name and credentials that clients connect with.
@@ -125,52 +103,24 @@ impl Nodes {
             let address = listener.and_then(|listener| listener.local_addr());
             node.address.set(address.map_err(|why| file_error(Path::new("127.0.0.1:0"), why))?);
         }
-        for node in 0..SERVERS.len() {
-            let file = self.config_file(node);
-            // The NATS server's URL in it may contain a password.
-            let mut options = fs::File::options();
-            std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-            let opened = options.write(true).create(true).truncate(true).open(&file);
-            opened
-                .and_then(|mut opened| opened.write_all(self.config(node).as_bytes()))
-                .map_err(|why| file_error(&file, why))?;
-        }
         (0..SERVERS.len()).try_for_each(|node| self.start(node))
-    }
-
-    fn config_file(&self, node: usize) -> PathBuf {
-        self.dir.join(format!("{}.toml", SERVERS[node]))
     }
 
     fn log_file(&self, node: usize) -> PathBuf {
         self.dir.join(format!("{}.log", SERVERS[node]))
     }
 
-    /// Returns a node's settings in TOML. Paths are relative to the settings file.
-    fn config(&self, node: usize) -> String {
-        let listing =
-            |(name, node): (&&str, &Node)| format!("{name} = \"{}\"\n", node.address.get());
-        let peers: String = SERVERS.iter().zip(&self.nodes).map(listing).collect();
-        let (server, listen) = (SERVERS[node], self.nodes[node].address.get());
-        let cluster = &self.cluster;
-        let nats_url = self.nats_url.as_ref().map_or_else(String::new, |url| {
-            let url = url.escape_default();
-            let nats = format!("{{ servers = [\"{url}\"], prefix = \"{cluster}\" }}");
-            format!("transport = \"nats\"\nnats = {nats}\n")
-        });
-        let (stream, subjects) = (bounded::STREAM, bounded::SUBJECT_FILTER);
-        let (max_msgs, per_subject) = (bounded::MAX_MESSAGES, bounded::MAX_PER_SUBJECT);
-        let bounded = format!(
-            "[[stream]]\nname = \"{stream}\"\nsubjects = [\"{subjects}\"]\nmax_msgs = {max_msgs}\n\
-             max_msgs_per_subject = {per_subject}\nallow_atomic = true\n"
-        );
-        format!(
-            "name = \"{server}\"\ncluster = \"{cluster}\"\nlisten = \"{listen}\"\n\
-             dir = \"{server}\"\njetstream = true\n{nats_url}\n[peers]\n{peers}\n\
-             [[stream]]\nname = \"{STREAM}\"\nsubjects = [\"{SUBJECT_FILTER}\"]\n\n{bounded}\n\
-             [tls]\nca = \"certificates/ca.pem\"\ncertificate = \"certificates/{server}.pem\"\n\
-             key = \"certificates/{server}.key\"\n\n[timers]\n{TIMERS}"
-        )
+    /// Returns the command that runs a node. Its timers and limits are the defaults.
+    fn command(&self, node: usize) -> Command {
+        let (server, TlsFiles { ca, certificate, key }) = (SERVERS[node], &self.nodes[node].tls);
+        let routes: Vec<_> = self.addresses().iter().map(ToString::to_string).collect();
+        let mut command = Command::new(&self.program);
+        command.args(["serve", "--name", server, "--addr", "127.0.0.1", "--port", "-1"]);
+        command.args(["--cluster-name", &self.access.cluster, "--routes", &routes.join(",")]);
+        command.arg("--dir").arg(self.dir.join(server));
+        command.arg("--ca").arg(ca).arg("--certificate").arg(certificate).arg("--key").arg(key);
+        command.arg("--until-stdin-closes");
+        command
     }
 
     /// Starts a node with its assigned data directory and port.
@@ -179,15 +129,8 @@ impl Nodes {
         let log = File::options().create(true).append(true).open(&path);
         let log = log.map_err(|why| file_error(&path, why))?;
         let stdout = log.try_clone().map_err(|why| file_error(&path, why))?;
-        let mut command = Command::new(&self.program);
-        command
-            .arg("node")
-            .arg("--config")
-            .arg(self.config_file(node))
-            .arg("--until-stdin-closes")
-            .stdin(Stdio::piped())
-            .stdout(stdout)
-            .stderr(log);
+        let mut command = self.command(node);
+        command.stdin(Stdio::piped()).stdout(stdout).stderr(log);
         // Keep a Ctrl-C in the terminal from reaching the nodes: the demo stops them itself.
         #[cfg(unix)]
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
@@ -368,29 +311,16 @@ fn file_error(path: &Path, why: io::Error) -> DemoError {
 mod tests {
     use super::*;
     use crate::clock::Clock;
-    use crate::settings::ServerConfig;
 
     #[test]
-    fn nodes_understand_their_settings() {
+    fn a_missing_program_is_named_and_the_ports_differ() {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let now = Clock::start().now();
-        let nodes =
-            Nodes::prepare(dir.path(), Path::new("/none"), None, now).expect("certificates");
+        let nodes = Nodes::prepare(dir.path(), Path::new("/none"), now).expect("certificates");
         let error = nodes.start_all().expect_err("no such program").to_string();
         assert!(error.starts_with("/none: "), "{error}");
-        let mut seen = std::collections::BTreeSet::new();
-        for (node, server) in SERVERS.iter().enumerate() {
-            let config = ServerConfig::read(&nodes.config_file(node)).expect("valid settings");
-            assert!(config.jetstream.is_some());
-            let settings = config.settings;
-            assert_eq!(settings.name, *server);
-            assert_eq!(settings.listen, nodes.address(node).address);
-            assert_eq!(settings.peers.len(), 2);
-            assert_eq!(settings.timers.election_max, ELECTION_MAX);
-            Security::load(&settings.tls.expect("files of TLS")).expect("sound certificates");
-            seen.insert(settings.listen);
-        }
-        assert_eq!(seen.len(), 3);
+        let addresses = nodes.addresses().into_iter().map(|node| node.address);
+        assert_eq!(addresses.collect::<std::collections::BTreeSet<_>>().len(), 3);
     }
 
     #[test]

@@ -8,10 +8,10 @@ use jetwake::ids::{ByteCount, Sequence};
 use tokio::time::{sleep, timeout};
 
 use super::DemoError;
-use super::faults::{STEP_TIMEOUT, client_error, hung, ready, view};
 use super::nodes::{Nodes, SERVERS};
 use super::replica::View;
 use super::reporter::Reporter;
+use super::requests::{STEP_TIMEOUT, client_error, hung, ready, view};
 use crate::clock::Clock;
 
 /// Interval between polls of the replicas.

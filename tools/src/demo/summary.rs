@@ -3,6 +3,7 @@
 use indicatif::{HumanBytes, HumanCount};
 use serde::Serialize;
 
+use super::consuming::ConsumerFigures;
 use super::nodes::SERVERS;
 
 /// The results of a run.
@@ -30,6 +31,8 @@ pub struct Summary {
     pub memory: Memory,
     /// The second stream, which has limits and receives atomic batches.
     pub bounded: BoundedFigures,
+    /// The durable consumer of the third stream.
+    pub consumer: ConsumerFigures,
 }
 
 /// Throughput and latency before the first fault.
@@ -143,6 +146,7 @@ impl Summary {
                 HumanCount(bounded.messages),
             ),
             format!("memory:   peak RSS {}", memory.collect::<Vec<_>>().join(", ")),
+            self.consumer.to_line(),
         ]
     }
 }
@@ -162,7 +166,7 @@ mod tests {
         let summary = Summary { memory: Memory { peak_bytes_per_node }, ..Summary::default() };
         assert_eq!(
             summary.to_json(),
-            r#"{"verified":false,"published":0,"acked":0,"lost":0,"duplicates":0,"replicas_identical":false,"publish":{"messages_per_second":0.0,"p50_milliseconds":0.0,"p99_milliseconds":0.0},"catchup":{"messages":0,"bytes":0,"seconds":0.0},"failover":{"milliseconds":0.0},"memory":{"peak_bytes_per_node":[5,null,7]},"bounded":{"batches_committed":0,"batches_abandoned":0,"batches_refused":0,"evicted":0,"purged":0,"messages":0}}"#
+            r#"{"verified":false,"published":0,"acked":0,"lost":0,"duplicates":0,"replicas_identical":false,"publish":{"messages_per_second":0.0,"p50_milliseconds":0.0,"p99_milliseconds":0.0},"catchup":{"messages":0,"bytes":0,"seconds":0.0},"failover":{"milliseconds":0.0},"memory":{"peak_bytes_per_node":[5,null,7]},"bounded":{"batches_committed":0,"batches_abandoned":0,"batches_refused":0,"evicted":0,"purged":0,"messages":0},"consumer":{"messages":0,"confirmed":0,"redelivered":0,"after_confirmed_ack":0,"changed":0}}"#
         );
     }
 }

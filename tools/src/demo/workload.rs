@@ -10,23 +10,19 @@ use std::path::{Path, PathBuf};
 use bytes::{BufMut, Bytes, BytesMut};
 use highway::{HighwayHash, HighwayHasher, Key};
 use jetwake::event::Request;
+use serde_json::{Value, json};
 
 use super::DemoError;
 
 /// The stream that the demo publishes to.
 pub(super) const STREAM: &str = "DEMO";
-/// The stream's subjects.
-pub(super) const SUBJECT_FILTER: &str = "demo.>";
 /// Number of subjects that the messages are spread over.
 pub(super) const SUBJECTS: u64 = 100;
 /// Minimum number of messages. With fewer, the steps of the demo would coincide.
-#[doc(alias = "MIN_MESSAGES")]
 pub const FEWEST_MESSAGES: u64 = 100;
 /// Maximum number of messages, at which the client's ledger takes 16 GB of memory.
-#[doc(alias = "MAX_MESSAGES")]
 pub const MOST_MESSAGES: u64 = 1_000_000_000;
 /// Maximum payload size in bytes. It leaves 1 KiB of a 1 MiB message for the subject and header.
-#[doc(alias = "MAX_PAYLOAD")]
 pub const LARGEST_PAYLOAD: usize = 1024 * 1024 - 1024;
 
 /// The bytes before and after the message number in a header.
@@ -222,6 +218,11 @@ fn put_header(number: u64, out: &mut BytesMut) {
 pub(super) fn number_of(header: &[u8]) -> Option<u64> {
     let digits = header.strip_prefix(HEADER.0)?.strip_suffix(HEADER.1)?;
     std::str::from_utf8(digits).ok()?.parse().ok()
+}
+
+/// Returns the stream's configuration.
+pub(super) fn stream_config() -> Value {
+    json!({ "subjects": ["demo.>"] })
 }
 
 /// Returns the subject with this index, modulo `SUBJECTS`.
