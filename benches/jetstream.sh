@@ -4,7 +4,7 @@
 # instead of building them.
 # --tables prints the main tables of docs/performance.md, and needs strace.
 # --headline selects the headline rows. --kafka adds Kafka, and needs Java 17 and Maven.
-# Usage: jetstream.sh [--tables | --headline | --kafka] [-list] [-threads] [-counts] [-serve] [-baseline PROGRAM]
+# Usage: jetstream.sh [--tables | --headline | --kafka] [-list] [-threads] [-counts] [-baseline PROGRAM]
 #     [-run REGEXP] [-systems REGEXP] [-runs 3] [-scale 1] [-dir DIR] [-fsync 2ms] [-round-trip 1ms]
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
@@ -21,13 +21,13 @@ fi
 case "${1:-}" in
 --headline)
     shift
-    set -- -serve -runs 1 -scale 0.5 -systems '^(jetwake|always|default)$' \
+    set -- -runs 1 -scale 0.5 -systems '^(jetwake|always|default)$' \
         -run '^(publish-128|latency|batched|delivery|put-32|kv-32|object|failover)$' "$@"
     ;;
 --kafka)
     shift
     mvn -q -B -f "$root/tests/interop/bench/kafka/pom.xml" dependency:build-classpath -Dmdep.outputFile="$out/kafka"
-    set -- -serve -kafka "$out/kafka" -run '^batched$' "$@"
+    set -- -kafka "$out/kafka" -run '^batched$' "$@"
     ;;
 esac
 go -C "$root/tests/interop/bench" build -o "$out/bench" .

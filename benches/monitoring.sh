@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Measures what --http costs: three nodes on loopback, with and without it, in alternating runs.
-# With it, every node's /metrics is fetched once a second. Needs curl.
+# Measures what --http-port costs: three servers on loopback, with and without it, in alternating runs.
+# With it, every server's /metrics is fetched once a second. Needs curl and nats.
 # Usage: monitoring.sh JETWAKE [PAIRS] [MESSAGES]
 set -euo pipefail
 jetwake=$1 pairs=${2:-9} messages=${3:-1000000}
@@ -8,13 +8,16 @@ nodes=(--node 127.0.0.1:19601,127.0.0.1:19602,127.0.0.1:19603 --insecure-plainte
 
 # Prints the messages published per second.
 run() (
-    dir=$(mktemp -d)
+    dir=$(mktemp -d) deadline=$((SECONDS + 60))
     trap 'kill $(jobs -p); wait; rm -r "$dir"' EXIT
     for i in 1 2 3; do
-        "$jetwake" node --name n$i --listen 127.0.0.1:1960$i --dir "$dir/n$i" --stream 'S=s' \
-            --peer n1=127.0.0.1:19601,n2=127.0.0.1:19602,n3=127.0.0.1:19603 --insecure-plaintext \
-            --timer election_min=1500ms --timer election_max=2s --timer heartbeat=200ms --log off \
-            ${1:+--http 127.0.0.1:1961$i} > /dev/null &
+        "$jetwake" serve --name n$i --port 1962$i --dir "$dir/n$i" --log off \
+            --routes n1=127.0.0.1:19601,n2=127.0.0.1:19602,n3=127.0.0.1:19603 ${1:+--http-port 1961$i} &
+    done
+    # The creation fails until the cluster has formed.
+    until nats --no-context -s 127.0.0.1:19621 stream add S --subjects s --replicas 3 --defaults &> "$dir/out"; do
+        ((SECONDS < deadline)) || { cat "$dir/out" >&2; exit 1; }
+        sleep 0.1
     done
     "$jetwake" pub S s first "${nodes[@]}" > /dev/null
     if [ -n "$1" ]; then
@@ -26,7 +29,9 @@ run() (
 )
 
 for _ in $(seq "$pairs"); do
-    echo "$(run '') $(run on)"
+    off=$(run '')
+    on=$(run on)
+    echo "$off $on"
 done | awk '{ print $2 / $1, $1, $2 }' | sort -n | awk '
     { printf "off %d/s, on %d/s, ratio %.3f\n", $2, $3, ratio[NR] = $1 }
     END { printf "median ratio %.3f\n", ratio[int((NR + 1) / 2)] }'

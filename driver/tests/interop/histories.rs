@@ -40,7 +40,7 @@ fn the_watches_of_nats_go_survive_their_server() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = Command::new(bed::build("bench", "go.mod", ".", "bench"));
     command.arg("-jetwake").arg(jetwake(&[]).get_program()).arg("-dir").arg(dir.path());
-    command.args(["-serve", "-systems", "^jetwake$", "-runs", "1", "-run", "^watches$"]);
+    command.args(["-systems", "^jetwake$", "-runs", "1", "-run", "^watches$"]);
     command.args(["-timeout", "2m"]);
     let table = command.run().succeeds();
     let row = table.lines().find(|row| row.contains("missed heartbeats")).expect(&table);

@@ -84,8 +84,5 @@ func idleConnections(c *cluster) []float64 {
 		for reader := bufio.NewReader(connection); must(reader.ReadString('\n')) != "PONG\r\n"; {
 		}
 	}
-	if c.hub != nil {
-		return []float64{c.hub.memoryMiB()}
-	}
 	return []float64{c.nodes[0].memoryMiB()}
 }

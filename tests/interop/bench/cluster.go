@@ -21,7 +21,7 @@ import (
 type system string
 
 const (
-	// Three jetwake nodes as leaves of one plain nats-server, or with -serve on their own.
+	// Three servers that run `jetwake serve`.
 	jetwake system = "jetwake"
 	// The same with the program of -baseline.
 	baseline system = "baseline"
@@ -48,10 +48,8 @@ type cluster struct {
 	dir    string
 	ctx    context.Context
 	nodes  []*node
-	// The plain nats-server in front of jetwake.
-	hub *node
-	nc  *nats.Conn
-	js  jetstream.JetStream
+	nc     *nats.Conn
+	js     jetstream.JetStream
 	// The jetwake program.
 	program string
 	// The result of counted.
@@ -73,35 +71,22 @@ func (c *cluster) start() {
 		c.startKafka()
 		return
 	}
-	free := freeAddresses(11)
-	clients, peers, monitors, hub, leaves := free[0:3], free[3:6], free[6:9], free[9], free[10]
+	free := freeAddresses(9)
+	clients, peers, monitors := free[0:3], free[3:6], free[6:9]
 	var routes []string
 	for _, peer := range peers {
 		routes = append(routes, distant(c.ctx, peer))
 	}
-	if c.system == jetwake && !*serve {
-		config := fmt.Sprintf("listen: %q\nleafnodes { listen: %q }\ndefault_js_domain { \"$G\": \"\" }\n", hub, leaves)
-		c.hub = &node{name: "hub", arguments: []string{*serverProgram, "-c", c.configFile("hub", config)}}
-		c.run(c.hub)
-	}
 	for i := range 3 {
-		n := &node{name: fmt.Sprint("n", i+1), health: "http://" + monitors[i] + "/healthz"}
+		n := &node{name: fmt.Sprint("n", i+1), url: clients[i], health: "http://" + monitors[i] + "/healthz"}
 		n.data = filepath.Join(c.dir, n.name)
 		if *countLosses {
 			n.createVolume()
 		}
-		if c.hub != nil {
-			n.url = hub
-			n.arguments = []string{c.program, "node", "--name", n.name, "--listen", peers[i], "--http", monitors[i],
-				"--dir", n.data, "--insecure-plaintext", "--jetstream", "--nats-leaf", "nats://" + leaves,
-				"--peer", fmt.Sprintf("n1=%s,n2=%s,n3=%s", peers[0], peers[1], peers[2])}
-		} else {
-			n.url = clients[i]
-			n.arguments = c.serverCommand(n.name, fmt.Sprintf(
-				"server_name: %s\nlisten: %q\nhttp: %q\n%s"+
-					"cluster { name: C, listen: %q, advertise: %q, routes: [\"nats://%s\", \"nats://%s\", \"nats://%s\"] }\n",
-				n.name, clients[i], monitors[i], c.jetStreamBlock(n), peers[i], routes[i], routes[0], routes[1], routes[2]))
-		}
+		n.arguments = c.serverCommand(n.name, fmt.Sprintf(
+			"server_name: %s\nlisten: %q\nhttp: %q\n%s"+
+				"cluster { name: C, listen: %q, advertise: %q, routes: [\"nats://%s\", \"nats://%s\", \"nats://%s\"] }\n",
+			n.name, clients[i], monitors[i], c.jetStreamBlock(n), peers[i], routes[i], routes[0], routes[1], routes[2]))
 		c.nodes = append(c.nodes, n)
 		c.run(n)
 	}
@@ -150,7 +135,7 @@ func (c *cluster) run(n *node) {
 
 // stop sends a signal, and waits until the process has ended.
 func (n *node) stop(signal syscall.Signal) {
-	if n != nil && n.process != nil {
+	if n.process != nil {
 		_ = n.process.Process.Signal(signal)
 		_ = n.process.Wait()
 		n.process = nil
@@ -162,7 +147,6 @@ func (c *cluster) close() {
 	if c.nc != nil {
 		c.nc.Close()
 	}
-	c.hub.stop(syscall.SIGKILL)
 	for _, n := range c.nodes {
 		n.stop(syscall.SIGKILL)
 		n.removeVolume()
@@ -170,7 +154,7 @@ func (c *cluster) close() {
 	}
 }
 
-// connect replaces the client's connection by one to this node, or to the server in front of it.
+// connect replaces the client's connection by one to this node.
 func (c *cluster) connect(n *node) {
 	if c.nc != nil {
 		c.nc.Close()

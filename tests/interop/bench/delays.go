@@ -13,7 +13,7 @@ import (
 // Both delays apply to every system alike.
 var (
 	fsyncDelay = flag.Duration("fsync", 0, "a delay for each fsync, such as 2ms; needs strace")
-	roundTrip  = flag.Duration("round-trip", 0, "a round trip time between the servers, such as 1ms; needs -serve")
+	roundTrip  = flag.Duration("round-trip", 0, "a round trip time between the servers, such as 1ms")
 )
 
 // withSlowDisk returns a command whose fsyncs return late. With -D, the server keeps its process ID.

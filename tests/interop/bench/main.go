@@ -30,7 +30,6 @@ var (
 	scale           = flag.Float64("scale", 1, "a factor for the number of messages and streams")
 	parent          = flag.String("dir", os.TempDir(), "a directory on the disk to measure")
 	timeout         = flag.Duration("timeout", 15*time.Minute, "the time limit of one run")
-	serve           = flag.Bool("serve", false, "connect clients to jetwake serve, without a nats-server in front")
 	list            = flag.Bool("list", false, "list the workloads and exit")
 	countLosses     = flag.Bool("jepsen", false, "count lost messages under faults instead of measuring speed")
 )
@@ -65,9 +64,6 @@ func main() {
 			log.Fatal(someFailed)
 		}
 		return
-	}
-	if *roundTrip > 0 && !*serve {
-		log.Fatal("-round-trip needs -serve")
 	}
 	if *list {
 		for _, w := range chosen {

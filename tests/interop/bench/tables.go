@@ -58,7 +58,6 @@ var profiles = []profile{
 // printTables measures every profile. It returns whether all runs succeeded.
 func printTables() bool {
 	start, succeeded := time.Now(), true
-	*serve = true
 	for _, p := range profiles {
 		*fsyncDelay, *roundTrip = p.fsync, p.roundTrip
 		var table strings.Builder
