@@ -50,8 +50,7 @@ fn a_node_warns_of_a_certificate_that_expires_within_30_days() {
 
 #[test]
 fn a_reload_refuses_the_certificate_of_another_server() {
-    let mut cluster = Cluster::stopped();
-    cluster.run(0);
+    let cluster = Cluster::start();
     for kind in ["pem", "key"] {
         let file = |name| cluster.path(&format!("certs/{name}.{kind}"));
         std::fs::copy(file("n2"), file("n1")).expect("a copy");
@@ -60,4 +59,15 @@ fn a_reload_refuses_the_certificate_of_another_server() {
     wait_for("a reload", || cluster.log(0).contains("SIGHUP: "));
     assert_contains(cluster.log(0), "n1.pem: expected this server's certificate");
     cluster.output(&["info", "ORDERS"], Some(0)).expect("the earlier certificate is in use");
+}
+
+#[test]
+fn a_reload_applies_the_certificates_of_a_new_authority() {
+    let cluster = Cluster::start();
+    cluster.replace_authority();
+    let info = || cluster.output(&["info", "ORDERS"], Some(0));
+    assert_contains(info().expect_err("the server still has the old CA"), "certificate");
+    cluster.sighup(0);
+    wait_for("a reload", || cluster.log(0).contains("Reloaded server configuration"));
+    info().expect("the new certificates are in use");
 }

@@ -1,6 +1,7 @@
 //! The client commands as an operator uses them: input, output, environment, logs and `--follow`.
 
 use std::fs;
+use std::io::Write;
 use std::process::Command;
 
 use rustix::process::Signal;
@@ -8,14 +9,15 @@ use serde_json::{Value, json};
 
 use crate::rig::Cluster;
 use crate::support::{
-    Ended, PROGRAM, Process, Run, assert_contains, jetwake, json_lines, tempdir, utf8,
+    Ended, PROGRAM, Process, Processes, Run, assert_contains, jetwake, json_lines, node_name,
+    tempdir, utf8,
 };
 
-/// A cluster in which only n1 runs, as the only member of ORDERS.
-fn single_node() -> Cluster {
+/// A cluster in which n1 has the only replica of ORDERS.
+fn single_replica() -> Cluster {
     let mut cluster = Cluster::stopped();
-    cluster.write_settings(0, "servers = ['n1']");
-    cluster.run(0);
+    cluster.run_all();
+    cluster.create("ORDERS", "orders.>", Some("n1"));
     cluster
 }
 
@@ -34,7 +36,7 @@ fn on_terminal(command: &Command, no_color: &str) -> String {
 
 #[test]
 fn ids_are_the_same_however_the_file_was_saved() {
-    let cluster = single_node();
+    let cluster = single_replica();
     let plain = "id1\t a \nid2\t\u{1f4e6}\n";
     assert!(publish(&cluster, &["--ids"], plain.as_bytes()).succeeds().starts_with("stored 2 "));
     let windows = format!("\u{feff}{}", plain.replace('\n', "\r\n"));
@@ -60,7 +62,7 @@ fn ids_are_the_same_however_the_file_was_saved() {
 
 #[test]
 fn a_huge_line_is_refused_briefly_and_keeps_its_number() {
-    let cluster = single_node();
+    let cluster = single_replica();
     let input = [b"one\n", &vec![b'x'; 100_000_000][..], b"\n", &vec![b'y'; 2 << 20], b"\nfour"];
     let errors = publish(&cluster, &[], &input.concat()).fails(1, "refused");
     let errors: Vec<_> = errors.lines().collect();
@@ -74,8 +76,32 @@ fn a_huge_line_is_refused_briefly_and_keeps_its_number() {
 }
 
 #[test]
+fn pub_reports_the_stored_messages_beside_an_invalid_or_refused_line() {
+    let large = format!("one\n{}\nthree\n", "x".repeat(9 << 20));
+    let no_tab = "a\tone\nb\ttwo\nno id\nc\tthree\n";
+    for (flags, input, error) in [
+        (&["--ids"][..], no_tab, "error: line 3: found a line without a tab"),
+        (&[], &large, "message 2 refused: "),
+    ] {
+        let ended = publish(&single_replica(), flags, input.as_bytes());
+        assert!(ended.fails(1, error).starts_with(error), "{ended:?}");
+        assert!(ended.stdout.starts_with("stored 2 at sequence 1 to 2 "), "{ended:?}");
+    }
+}
+
+#[test]
+fn a_line_is_published_while_the_next_is_written() {
+    let cluster = single_replica();
+    let mut publisher = Process::spawn(&mut cluster.client(&["pub", "ORDERS", "orders.x"], None));
+    publisher.child.stdin.as_mut().unwrap().write_all(b"one\ntw").expect("it reads");
+    cluster.holds(0, &["one"]);
+    publisher.send("o");
+    assert!(publisher.finish().starts_with("stored 2 at sequence 1 to 2 "));
+}
+
+#[test]
 fn every_format_keeps_odd_bytes_apart_and_off_the_terminal() {
-    let cluster = single_node();
+    let cluster = single_replica();
     let input = b"a\0b\na\\x00b\n\xc3\xa4\t\x1b[2J\x7f\xc2\x9b\n\xff\\\n";
     publish(&cluster, &["--no-ids"], input).succeeds();
     let get = |format| cluster.client(&["get", "ORDERS", "-c", "0", "--format", format], Some(0));
@@ -106,8 +132,9 @@ fn every_format_keeps_odd_bytes_apart_and_off_the_terminal() {
 
 #[test]
 fn pub_does_not_wait_for_an_unknown_stream_or_a_wrong_certificate() {
-    let (cluster, other) = (single_node(), Cluster::stopped());
-    // n2 and n3 are named too, and do not run.
+    let (mut cluster, other) = (single_replica(), Cluster::stopped());
+    // The command names n2 and n3 too.
+    (1..3).for_each(|node| cluster.kill(node));
     let unknown = cluster.output(&["pub", "orders", "orders.x", "m"], None).expect_err("no stream");
     let expected = "stream \"orders\": stream not found (10059)\n";
     assert!(unknown.ends_with(expected) && !unknown.contains("no leader"), "{unknown}");
@@ -124,9 +151,20 @@ fn pub_does_not_wait_for_an_unknown_stream_or_a_wrong_certificate() {
 }
 
 #[test]
-fn variables_supply_missing_flags_and_never_reach_a_node() {
-    let mut cluster = single_node();
+fn an_unknown_stream_and_an_absent_node_have_different_errors() {
+    let mut cluster = single_replica();
+    (1..3).for_each(|node| cluster.kill(node));
+    let get = |node| cluster.client(&["get", "NONE"], Some(node)).run();
+    get(0).fails(1, "node n1: stream not found (10059)");
+    let error = get(1).fails(1, &format!("node n2={}: Connection refused", cluster.address(1)));
+    assert_contains(error, "no node could be reached");
+}
+
+#[test]
+fn variables_supply_missing_flags_and_never_reach_a_server() {
+    let mut cluster = single_replica();
     cluster.output(&["pub", "ORDERS", "orders.x", "m"], Some(0)).expect("stored");
+    cluster.stop(1);
     let nodes = format!("n2={}, n1={},", cluster.address(1), cluster.address(0));
     let variables = [
         ("JETWAKE_NODES", &*nodes),
@@ -158,39 +196,62 @@ fn variables_supply_missing_flags_and_never_reach_a_node() {
     }
 
     cluster.stop(0);
-    cluster.node(0).envs(variables).env("JETWAKE_KEY", "absent").envs([plaintext]).run().succeeds();
+    let mut server = cluster.serve(0);
+    cluster.launch_server(0, server.envs(variables).env("JETWAKE_KEY", "absent").envs([plaintext]));
+    cluster.holds(0, &["m"]);
 }
 
 #[test]
 fn the_log_has_the_storage_engines_warnings_with_control_characters_escaped() {
-    let mut cluster = single_node();
-    cluster.stop(0);
     let stray = "a\r\n\x1b[2J\x7f\u{9b}z";
     // The library that reads format 2 warns of such a file.
-    let write_format_2 = || {
-        let dir = cluster.dir(0);
+    let log_of_conversion = |format: &str| {
+        let mut server = Processes::new(node_name);
+        let dir = server.dir(0);
         let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/disk/format-2.tar.gz");
+        fs::create_dir(&dir).expect("a directory");
         Command::new("tar").args(["-xzf", archive, "-C"]).arg(&dir).run().succeeds();
         fs::write(dir.join("store/keyspaces").join(stray), "").expect("a file");
+        let mut command = jetwake(&["serve", "--until-stdin-closes", "--port", "-1"]);
+        server.launch_server(0, command.args(["--log-format", format, "--dir"]).arg(dir));
+        server.stop(0);
+        server.log(0)
     };
 
-    write_format_2();
-    let log = cluster.node(0).run().stderr;
+    let log = log_of_conversion("text");
     let engine: Vec<_> = log.lines().filter(|line| line.contains("log.target=")).collect();
     let [warning] = engine[..] else { panic!("expected one line of the engine: {log}") };
     assert!(warning.contains(" WARN Found stray file "), "{warning}");
     assert!(warning.contains(r"a\r\n\x1b[2J\x7f\u{9b}z"), "{warning}");
 
-    write_format_2();
-    let log = cluster.node(0).args(["--log-format", "json"]).run().stderr;
+    let log = log_of_conversion("json");
     assert!(!log.replace('\n', "").contains(char::is_control), "{log:?}");
     let lines = json_lines(&log);
     let quotes = |line: &Value| line["message"].as_str().is_some_and(|it| it.contains(stray));
     assert!(lines.iter().any(|line| line["level"] == "WARN" && quotes(line)), "{lines:?}");
-    assert!(lines.iter().any(|line| line["message"] == "ready" && line["name"] == "n1"));
+    assert!(lines.iter().any(|line| line["message"] == "log opened" && line["group"] == ".meta"));
 
     let failed = jetwake(&["replay", "absent"]).env("JETWAKE_LOG_FORMAT", "json").run();
     assert_eq!(serde_json::from_str::<Value>(&failed.stderr).unwrap()["level"], "ERROR");
+}
+
+#[test]
+fn a_recorded_run_replays_the_same_and_a_damaged_one_is_named() {
+    let mut cluster = Cluster::stopped();
+    let trace = cluster.file(0, "trace");
+    cluster.run_with(0, &["--trace-file", utf8(&trace)]);
+    (1..3).for_each(|node| cluster.run(node));
+    cluster.create("ORDERS", "orders.>", Some("n1"));
+    ["one", "two", "three"].into_iter().for_each(|payload| cluster.store(payload));
+    cluster.stop(0);
+    let printed = jetwake(&["replay"]).arg(&trace).run().succeeds();
+    assert!(printed.ends_with("commands: all match the trace\n"), "{printed}");
+
+    let mut bytes = fs::read(&trace).expect("a trace");
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs::write(&trace, bytes).expect("a damaged trace");
+    jetwake(&["replay"]).arg(&trace).run().fails(1, "n1.trace: the record at byte");
 }
 
 #[test]
@@ -262,7 +323,7 @@ fn follow_prints_each_message_once_while_nodes_die() {
 
     (0..3).for_each(|node| cluster.kill(node));
     // n1 comes back without the last messages.
-    (0..3).for_each(|node| cluster.run(node));
+    cluster.run_all();
     send(&cluster, 4..5);
     prints(&endless, 4..5);
     endless.signal(Signal::INT);

@@ -91,10 +91,8 @@ fn a_node_gets_back_what_its_disk_lost() {
 #[test]
 fn a_running_leader_repairs_a_record_that_a_follower_needs() {
     let mut cluster = Cluster::stopped();
-    for node in 0..3 {
-        cluster.append_settings(node, "log_cache = 1");
-        cluster.run(node);
-    }
+    (0..3).for_each(|node| cluster.run_with(node, &["--limit", "log_cache=1"]));
+    cluster.create_orders();
     publish(&cluster, 0..5);
     let behind = (cluster.leader() + 1) % 3;
     cluster.stop(behind);
@@ -102,7 +100,7 @@ fn a_running_leader_repairs_a_record_that_a_follower_needs() {
     publish(&cluster, 10..15);
     let leader = cluster.leader_after(Some(behind));
     flip_in(&cluster.dir(leader), &line(7));
-    cluster.run(behind);
+    cluster.run_with(behind, &["--limit", "log_cache=1"]);
     let expected: Vec<_> = (0..15).map(line).collect();
     (0..3).for_each(|node| cluster.holds(node, &expected));
     let log = cluster.log(leader);

@@ -3,12 +3,11 @@
 use rustix::process::Signal;
 
 use crate::rig::{Cluster, assert_acknowledged};
-use crate::support::{Process, json_lines, tree, wait_for};
+use crate::support::{Process, wait_for};
 
 #[test]
 fn nothing_is_lost_or_doubled_when_the_leader_is_killed() {
     let mut cluster = Cluster::start();
-    assert!(tree(&cluster.dir(0)).len() > 1, "relative paths start at the file's directory");
     for expected in ["stored 1 at sequence 1\n", "1 acknowledged at sequence 1, 1 already stored\n"]
     {
         let output = cluster.output(&["pub", "ORDERS", "orders.new", "line 0", "--id", "0"], None);
@@ -41,16 +40,10 @@ fn nothing_is_lost_or_doubled_when_the_leader_is_killed() {
 #[test]
 fn a_flood_causes_no_election_and_a_leader_that_hangs_in_its_sleep_is_replaced() {
     let mut cluster = Cluster::stopped();
-    for node in 0..3 {
-        let settings = std::fs::read_to_string(cluster.file(node, "toml")).unwrap();
-        std::fs::write(cluster.file(node, "toml"), settings.split("[timers]").next().unwrap())
-            .unwrap();
-        cluster.run(node);
-    }
-    let own = |node, field: &str| {
-        let info = cluster.insist(&["info", "ORDERS", "--json"], Some(node));
-        json_lines(&info)[0]["jetwake"][field].clone()
-    };
+    cluster.timers = &[];
+    cluster.run_all();
+    cluster.create_orders();
+    let own = |node, field: &str| cluster.info("ORDERS", node)["jetwake"][field].clone();
     cluster.insist(&["pub", "ORDERS", "orders.new", "first"], None);
     let leader = cluster.leader();
     let term = own(leader, "term");
@@ -72,30 +65,12 @@ fn a_flood_causes_no_election_and_a_leader_that_hangs_in_its_sleep_is_replaced()
 #[test]
 #[cfg(target_os = "linux")]
 fn the_environment_decides_whether_connections_have_their_own_thread() {
-    let cluster = Cluster::start();
+    let mut cluster = Cluster::stopped();
+    (0..2).for_each(|node| cluster.run(node));
     let has_thread = |node| {
         let threads = std::fs::read_dir(format!("/proc/{}/task", cluster.process(node).child.id()));
         let name = |thread: std::fs::DirEntry| std::fs::read(thread.path().join("comm")).ok();
         threads.unwrap().flatten().filter_map(name).any(|name| name == b"peers\n")
     };
     assert_eq!([0, 1].map(has_thread), [true, false]);
-}
-
-/// Fails if each node applies the limit in its own settings.
-#[test]
-fn a_limit_that_is_changed_node_by_node_leaves_the_same_messages_everywhere() {
-    let mut cluster = Cluster::start();
-    let publish = |cluster: &Cluster, n: usize| {
-        cluster.insist(&["pub", "ORDERS", "orders.new", &n.to_string()], None);
-    };
-    (0..5).for_each(|n| publish(&cluster, n));
-    for node in 0..3 {
-        cluster.stop(node);
-        cluster.write_settings(node, "max_msgs_per_subject = 2");
-        cluster.run(node);
-        if node < 2 {
-            publish(&cluster, 5 + node);
-        }
-    }
-    (0..3).for_each(|node| cluster.holds(node, &["5", "6"]));
 }

@@ -1,7 +1,8 @@
-//! Three real nodes, operated as a user would: killed leaders, damaged disks, and a fourth node.
+//! Real servers, operated as a user would: killed leaders, damaged disks, and a fourth server.
 
 mod access;
 mod cli;
+mod configured;
 mod damage;
 mod embedded;
 mod joins;
@@ -9,7 +10,6 @@ mod kills;
 mod meta;
 mod monitoring;
 mod rig;
-mod safety;
 mod service_examples;
 mod services;
 mod settings;

@@ -8,31 +8,25 @@ use std::path::Path;
 use jetwake::ids::PeerId;
 
 use crate::rig::{Cluster, NAMES};
-use crate::support::{Run, assert_contains, http_get, jetwake, tree, utf8, wait_for};
+use crate::support::{Run, ensure, http_get, jetwake, json_lines, tree, utf8, wait_for};
 
 impl Cluster {
-    /// Starts a node with `--http` and a trace.
-    fn run_monitored(&mut self, node: usize) {
-        let (http, trace) = (self.http_address(node), self.path(&format!("{node}.trace")));
-        self.run_with(node, &["--http", &http, "--trace", utf8(&trace)]);
+    /// Starts a server with a trace.
+    fn run_traced(&mut self, node: usize) {
+        let trace = self.file(node, "trace");
+        self.run_with(node, &["--trace-file", utf8(&trace)]);
+    }
+
+    /// The problems that a failed health check names.
+    fn problems(&self, node: usize) -> Option<String> {
+        let (status, body) = http_get(&self.http_address(node), "/healthz");
+        (status == 503).then(|| json_lines(&body)[0]["error"].as_str().expect(&body).to_owned())
     }
 
     pub(crate) fn scrape(&self, node: usize) -> Metrics {
         let get = || http_get(&self.http_address(node), "/metrics");
         let answered = || Some(get()).filter(|(code, _)| *code == 200);
         Metrics(wait_for("metrics", answered).1)
-    }
-
-    /// Adds a stream that only this node keeps to its settings.
-    fn add_local_stream(&self, node: usize) {
-        let name = NAMES[node];
-        let local =
-            format!("[[stream]]\nname = 'LOCAL'\nsubjects = ['local']\nservers = ['{name}']");
-        self.write_settings(node, &local);
-    }
-
-    fn must_publish(&self, stream: &str, subject: &str, payload: &str, node: Option<usize>) {
-        self.output(&["pub", stream, subject, payload], node).unwrap();
     }
 }
 
@@ -69,28 +63,38 @@ impl Metrics {
 #[test]
 fn health_and_metrics_follow_the_cluster() {
     let mut cluster = Cluster::stopped();
-    cluster.run_monitored(0);
-    let names_the_stream = |cluster: &Cluster, node| {
-        let (status, why) = http_get(&cluster.http_address(node), "/healthz");
-        status == 503 && why.starts_with("ORDERS: ")
-    };
-    wait_for("a reason", || names_the_stream(&cluster, 0));
-    assert_eq!(cluster.scrape(0).get("healthy{stream='ORDERS'}"), 0.0);
+    cluster.run_traced(0);
+    wait_for("a missing server as the reason", || {
+        let problems = cluster.problems(0).unwrap_or_default();
+        ensure(
+            problems.contains(&format!("waiting for the route {}", cluster.address(1))),
+            problems,
+        )
+    });
 
-    (1..3).for_each(|node| cluster.run_monitored(node));
-    (0..3).for_each(|_| cluster.must_publish("ORDERS", "orders.new", "payload", None));
+    (1..3).for_each(|node| cluster.run_traced(node));
+    cluster.create_orders();
+    (0..3).for_each(|_| cluster.store("payload"));
     for node in 0..3 {
-        let ok = || http_get(&cluster.http_address(node), "/healthz") == (200, "ok\n".into());
+        let healthy = (200, r#"{"status":"ok"}"#.to_owned());
+        let ok = || http_get(&cluster.http_address(node), "/healthz") == healthy;
         wait_for("health", ok);
         let stored = || cluster.scrape(node).get("stream_messages{stream='ORDERS'}") == 3.0;
         wait_for("all messages", stored);
+    }
+    let refuse = |node| {
         cluster.output(&["info", "UNKNOWN"], Some(node)).unwrap_err();
+        cluster.scrape(node).get("requests_refused_total{err_code='10059'}")
+    };
+    for node in 0..3 {
+        // The wait for ORDERS may have caused refusals too.
+        let before = refuse(node);
+        assert_eq!(refuse(node), before + 1.0);
     }
     let (leader, metrics) = wait_for("a leader", || {
         let mut all = (0..3).map(|node| (node, cluster.scrape(node)));
         all.find(|(_, metrics)| metrics.get("role{stream='ORDERS',role='leader'}") == 1.0)
     });
-    assert_eq!(metrics.get("requests_refused_total{err_code='10059'}"), 1.0);
     assert_eq!(metrics.get("members{stream='ORDERS'}"), 3.0);
     assert_eq!(metrics.get("stream_last_sequence{stream='ORDERS'}"), 3.0);
     for series in [
@@ -111,11 +115,15 @@ fn health_and_metrics_follow_the_cluster() {
     let manual = include_str!("../../../docs/monitoring.md");
     let rows = manual.lines().filter(|line| line.starts_with("| `jetwake_"));
     let documented = rows.map(|row| row.split('|').take(4).collect::<Vec<_>>().join("|"));
+    let (_, listener) = manual.split_once("### The listener\n\n").expect("a section");
+    let counters = listener.split("\n\n").take(1).flat_map(|paragraph| paragraph.split('`'));
+    let counters = counters.filter(|word| word.starts_with("jetwake_"));
+    let documented = documented.chain(counters.map(|name| format!("| `{name}` | counter | ")));
     assert_eq!(documented.collect::<BTreeSet<_>>(), metrics.rows());
 
     let dead = (leader + 1) % 3;
     cluster.kill(dead);
-    cluster.must_publish("ORDERS", "orders.new", "missed", None);
+    cluster.store("missed");
     let lag = format!("replica_lag{{stream='ORDERS',replica='{}'}}", NAMES[dead]);
     wait_for("lag", || {
         let mut all = [leader, (leader + 2) % 3].map(|node| cluster.scrape(node)).into_iter();
@@ -123,11 +131,14 @@ fn health_and_metrics_follow_the_cluster() {
         (led.get(&lag) > 0.0).then_some(())
     });
     cluster.kill((leader + 2) % 3);
-    wait_for("a lost quorum", || names_the_stream(&cluster, leader));
+    wait_for("a lost quorum", || {
+        cluster.problems(leader).is_some_and(|problems| problems.contains("ORDERS: "))
+    });
+    assert_eq!(cluster.scrape(leader).get("healthy{stream='ORDERS'}"), 0.0);
 
     cluster.stop(leader);
     // The scrapes must not change the replay.
-    jetwake(&["replay"]).arg(cluster.path(&format!("{leader}.trace"))).run().succeeds();
+    jetwake(&["replay"]).arg(cluster.file(leader, "trace")).run().succeeds();
     let log = cluster.log(leader);
     for name in NAMES {
         assert!(!log.contains(&PeerId::from_name(name).to_string()), "{log}");
@@ -136,18 +147,20 @@ fn health_and_metrics_follow_the_cluster() {
 
 #[test]
 fn info_lists_and_checks_all_streams() {
-    let mut cluster = Cluster::stopped();
-    cluster.add_local_stream(0);
-    (0..3).for_each(|node| cluster.run(node));
-    cluster.must_publish("LOCAL", "local", "one", Some(0));
+    let mut cluster = Cluster::start();
+    cluster.create("LOCAL", "local", Some("n1"));
+    cluster.output(&["pub", "LOCAL", "local", "one"], Some(0)).unwrap();
     let table = cluster.insist(&["info", "--check"], None);
     let rows: Vec<Vec<_>> = table.lines().map(|row| row.split_whitespace().collect()).collect();
     let summary = |row: &Vec<&str>| [&row[..2], &row[3..5], &row[9..]].concat().join(" ");
     let expected = [
         "stream node members messages health",
+        ".meta n1 3 - healthy",
+        ".meta n2 3 - healthy",
+        ".meta n3 3 - healthy",
         "LOCAL n1 1 1 healthy",
-        "LOCAL n2 - - does not keep this stream",
-        "LOCAL n3 - - does not keep this stream",
+        "LOCAL n2 - - no replica on this server; assigned to n1",
+        "LOCAL n3 - - no replica on this server; assigned to n1",
         "ORDERS n1 3 0 healthy",
         "ORDERS n2 3 0 healthy",
         "ORDERS n3 3 0 healthy",
@@ -155,18 +168,17 @@ fn info_lists_and_checks_all_streams() {
     assert_eq!(rows.iter().map(summary).collect::<Vec<_>>(), expected);
     let one = cluster.output(&["info", "ORDERS"], Some(0)).unwrap();
     assert_eq!(one.lines().next().unwrap().split_whitespace().collect::<Vec<_>>(), rows[0][1..]);
-    assert_contains(cluster.output(&["info", "LOCAL"], Some(1)).unwrap_err(), "stream not found");
-
-    cluster.insist(&["peer", "remove", "ORDERS", "n3"], None);
-    wait_for("a failed check of the removed node", || {
-        let failed = cluster.output(&["info", "--check"], Some(2)).err()?;
-        failed.contains("ORDERS on n3: removed from this stream").then_some(())
-    });
 
     cluster.kill(1);
     let failed = cluster.output(&["info", "--check"], None).unwrap_err();
     assert!(failed.ends_with("error: 1 of 3 nodes did not answer\n"), "{failed}");
-    let failed = wait_for("a lost quorum", || cluster.output(&["info", "--check"], Some(0)).err());
+    cluster.kill(2);
+    let failed = wait_for("a lost quorum in both groups", || {
+        let failed = cluster.output(&["info", "--check"], Some(0)).err()?;
+        failed.ends_with("error: 2 replicas are not healthy\n").then_some(failed)
+    });
+    assert!(failed.starts_with(".meta on n1: ") && failed.contains("\nORDERS on n1: "), "{failed}");
+    let failed = cluster.output(&["info", "ORDERS", "--check"], Some(0)).unwrap_err();
     assert!(failed.starts_with("ORDERS on n1: "), "{failed}");
     assert!(failed.ends_with("error: 1 replica is not healthy\n"), "{failed}");
     cluster.output(&["info"], Some(0)).expect("only --check fails for health");
@@ -184,13 +196,14 @@ fn mode(path: &Path) -> u32 {
 #[test]
 fn data_is_private_even_if_an_earlier_version_left_it_open() {
     let mut cluster = Cluster::stopped();
-    cluster.add_local_stream(0);
+    (1..3).for_each(|node| cluster.run(node));
     let data = cluster.dir(0);
     let run_and_check = |cluster: &mut Cluster| {
-        cluster.run_monitored(0);
-        cluster.must_publish("LOCAL", "local", "secret", Some(0));
+        cluster.run_traced(0);
+        cluster.create("LOCAL", "local", Some("n1"));
+        cluster.output(&["pub", "LOCAL", "local", "secret"], Some(0)).unwrap();
         cluster.stop(0);
-        for path in tree(&data).into_iter().chain([cluster.path("0.trace")]) {
+        for path in tree(&data).into_iter().chain([cluster.file(0, "trace")]) {
             assert_eq!(mode(&path), if path.is_dir() { 0o700 } else { 0o600 }, "{path:?}");
         }
     };
@@ -200,7 +213,7 @@ fn data_is_private_even_if_an_earlier_version_left_it_open() {
         set_mode(&path, if path.is_dir() { 0o755 } else { 0o664 });
     }
     // The segments may be on another volume, but no other link is followed.
-    let (volume, outside) = (cluster.path("volume"), cluster.path("n2.toml"));
+    let (volume, outside) = (cluster.path("volume"), cluster.file(1, "conf"));
     fs::rename(data.join("segments"), &volume).unwrap();
     std::os::unix::fs::symlink(volume, data.join("segments")).unwrap();
     run_and_check(&mut cluster);
@@ -208,35 +221,4 @@ fn data_is_private_even_if_an_earlier_version_left_it_open() {
     std::os::unix::fs::symlink(&outside, data.join("link")).unwrap();
     cluster.run(0);
     assert_eq!(mode(&outside), 0o644);
-}
-
-#[test]
-fn a_stream_that_left_the_settings_is_named_and_kept() {
-    let mut cluster = Cluster::stopped();
-    cluster.add_local_stream(0);
-    cluster.run(0);
-    // 50 KiB that the store cannot compress.
-    let payload: String =
-        (0..6400).map(|n| PeerId::from_name(&n.to_string()).to_string()).collect();
-    cluster.must_publish("LOCAL", "local", &payload, Some(0));
-    cluster.stop(0);
-    assert!(!cluster.log(0).contains("is kept"), "{}", cluster.log(0));
-
-    cluster.write_settings(0, "");
-    fs::create_dir(cluster.dir(0).join("log.damaged-1")).unwrap();
-    cluster.run(0);
-    cluster.stop(0);
-    let log = cluster.log(0);
-    let warnings: Vec<_> = log.lines().filter(|line| line.contains("is kept")).collect();
-    let [stream, damaged] = warnings[..] else { panic!("{log}") };
-    let group = format!("stream LOCAL (group S-{})", PeerId::from_name("LOCAL"));
-    for part in ["WARN", &group, "kept (50.", "KiB of messages"] {
-        assert!(stream.contains(part), "{part}: {stream}");
-    }
-    assert!(damaged.contains("log.damaged-1"), "{damaged}");
-
-    cluster.add_local_stream(0);
-    cluster.run(0);
-    let kept = cluster.insist(&["get", "LOCAL", "1", "--format", "payload"], Some(0));
-    assert_eq!(kept.trim_end(), payload);
 }

@@ -2,19 +2,15 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::support::{PATIENCE, PROGRAM, Ports, Processes, ensure, env_number, wait_for};
+use crate::support::{PATIENCE, Ports, Processes, ensure, env_number, example, wait_for};
 
 /// The first port for the ledger's clients.
 const CLIENTS: usize = 5;
-
-fn example(name: &str) -> PathBuf {
-    Path::new(PROGRAM).with_file_name("examples").join(name)
-}
 
 /// Writes the settings of a server whose peers are the first three, and returns their path.
 fn settings(servers: &Processes, ports: &Ports, number: usize, more: &str) -> PathBuf {

@@ -1,6 +1,6 @@
-//! Settings files: what they mean, what running nodes do with them, and their documentation.
+//! Settings files: what they mean, and their documentation.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use jetwake::config::GroupKind;
@@ -13,22 +13,19 @@ use jetwake_driver::server::Server;
 use jetwake_driver::settings::{RawSettings, ServerConfig, Settings};
 use serde_json::{Value, json};
 
-use crate::rig::{Cluster, JOINER};
-use crate::support::{
-    Ended, Run, assert_contains, connect_to_node, ensure, eventually, jetwake, tempdir, wait_for,
-};
+use crate::support::{assert_contains, connect_to_node, ensure, eventually, tempdir};
 
-const SERVER: &str =
+pub(crate) const SERVER: &str =
     "name = 'n1'\nlisten = '127.0.0.1:0'\ndir = 'data'\ninsecure_plaintext = true\n";
-const STREAM: &str = "[[stream]]\nname = 'S'\nsubjects = ['s.>']\n";
+pub(crate) const STREAM: &str = "[[stream]]\nname = 'S'\nsubjects = ['s.>']\n";
 /// A stream in the form that the nats CLI writes.
-const JSON: &str = r#"{"name": "J", "subjects": ["j.\u003e"], "retention": "limits",
+pub(crate) const JSON: &str = r#"{"name": "J", "subjects": ["j.\u003e"], "retention": "limits",
     "max_consumers": -1, "max_msgs": 0, "max_bytes": 4096, "max_age": 60000000000, "placement": null,
     "storage": "file", "num_replicas": 3, "allow_direct": true, "consumer_limits": {},
     "option_of_a_newer_server": false, "metadata": {"_nats.level": "1", "team": "a"}}"#;
 
 /// Writes a settings file, with `j.json` beside it.
-fn write(text: &str) -> (tempfile::TempDir, std::path::PathBuf) {
+pub(crate) fn write(text: &str) -> (tempfile::TempDir, std::path::PathBuf) {
     let dir = tempdir();
     let path = dir.path().join("node.toml");
     fs::write(&path, text).expect("a file");
@@ -110,23 +107,24 @@ fn invalid_options_are_refused_by_name() {
 
 #[test]
 #[cfg(feature = "nats")]
-fn jetstream_and_the_leaf_have_short_and_long_forms() {
+fn jetstream_and_the_system_login_have_short_and_long_forms() {
     let read = |text: &str| {
         let (dir, path) = write(&format!("{SERVER}{text}"));
         ServerConfig::load(Some(&path), Default::default(), &[])
             .map(|config| (dir, config))
             .map_err(|error| error.to_string())
     };
-    let (_, short) = read("jetstream = true\nnats_leaf = 'nats://a'").expect("no stream is needed");
+    let (_, short) =
+        read("jetstream = true\nnats_system = 'nats://a'").expect("no stream is needed");
     assert_eq!(short.jetstream, Some(Default::default()));
-    assert_eq!(short.nats_leaf.expect("a leaf").servers, ["nats://a"]);
+    assert_eq!(short.nats_system.expect("a login").servers, ["nats://a"]);
     let sections = "[jetstream]\ntags = 'az:1'\nmax_file_store = '2GB'\n\
-                    [nats_leaf]\nservers = ['nats://a', 'tls://b']\nnkey = 'seed'\ndomain = 'hub'";
+                    [nats_system]\nservers = ['nats://a', 'tls://b']\nnkey = 'seed'";
     let (dir, long) = read(sections).expect("valid");
-    let (jetstream, leaf) =
-        (long.jetstream.expect("a section"), long.nats_leaf.expect("a section"));
+    let (jetstream, login) =
+        (long.jetstream.expect("a section"), long.nats_system.expect("a section"));
     assert_eq!((jetstream.tags, jetstream.max_file_store), (vec!["az:1".into()], Some(2 << 30)));
-    assert_eq!((leaf.servers.len(), leaf.nkey), (2, Some(dir.path().join("seed"))));
+    assert_eq!((login.servers.len(), login.nkey), (2, Some(dir.path().join("seed"))));
     for (text, expected) in [
         ("jetstream = false", "stream: missing, expected at least one stream, or jetstream"),
         ("jetstream = 1", "line 5, column 13: jetstream: expected true, false or a section"),
@@ -141,10 +139,11 @@ fn jetstream_and_the_leaf_have_short_and_long_forms() {
         ("[jetstream]\njoins = true\nservers = 'n1'", "jetstream.joins: this server is already"),
         ("peers.n2 = 'a:1'\n[jetstream]\nservers = 'n2'", "jetstream.joins: expected true"),
         ("jetstream = true\ntransport = 'nats'\nnats.servers = 'a'", "nats.prefix: missing"),
-        ("jetstream = true\nnats_leaf = []", "nats_leaf.servers: missing"),
         ("jetstream = true\nnats_system = []", "nats_system.servers: missing"),
-        ("nats_leaf = 'a'\nnats_clients.servers = 'b'", "nats_leaf: cannot be combined"),
-        ("nats_leaf = 'a'\n[[stream]]\nname = 'A'\nsubjects = ['>']", "overlaps the reserved"),
+        (
+            "nats_clients.servers = 'a'\n[[stream]]\nname = 'A'\nsubjects = ['>']",
+            "overlaps the reserved",
+        ),
     ] {
         let error = read(text).expect_err(text);
         assert!(error.contains(expected), "{text}: {error}");
@@ -245,41 +244,6 @@ fn errors_are_short_printable_and_without_passwords() {
     }
 }
 
-#[test]
-fn flags_take_home_paths_lists_and_json_files() {
-    let (dir, path) = write(&SERVER.replace("'data'", "'~/data'"));
-    let home = tempdir();
-    fs::write(home.path().join("j.json"), JSON).expect("a file");
-    let run = |flags: &[&str]| {
-        let mut node = jetwake(&["node", "--until-stdin-closes", "--config"]);
-        node.arg(&path).args(flags).env("HOME", home.path()).run().stderr
-    };
-    let log = run(&["--stream=~/j.json", "--limit", "message=64KiB", "--limit=stored_bytes=-1"]);
-    assert!(log.contains("num_replicas is 1, not 3") && log.contains("ready"), "{log}");
-    assert!(!log.contains("/healthz"), "{log}");
-    assert!(home.path().join("data").is_dir() && !dir.path().join("~").exists());
-
-    let log = run(&["--stream=S=s", "--peer=n2=localhost:2, n3=localhost:3", "--limit=members=2"]);
-    assert!(log.contains("error: stream S.servers: found 3, expected at most 2"), "{log}");
-
-    // The first release created this directory, and its data must stay in use.
-    let literal = dir.path().join("~/data");
-    fs::create_dir_all(&literal).expect("a directory");
-    assert_contains(run(&["--stream=S=s"]), "in a directory named \"~\"");
-    assert_ne!(fs::read_dir(literal).expect("a directory").count(), 0);
-}
-
-#[test]
-fn http_comes_from_the_file_unless_a_flag_overrides_it() {
-    for (http, flags) in [("127.0.0.1:0", &[][..]), ("127.0.0.1:none", &["--http=127.0.0.1:0"])] {
-        let (_dir, path) = write(&format!("http = '{http}'\n{SERVER}{STREAM}"));
-        let mut node = jetwake(&["node", "--until-stdin-closes", "--config"]);
-        let Ended { stdout, stderr: log, .. } = node.arg(path).args(flags).run();
-        assert!(log.contains("/metrics on http://127.0.0.1:") && !log.contains(".1:0"), "{log}");
-        assert_eq!(stdout.lines().count(), 1);
-    }
-}
-
 /// Messages as subject and header line.
 type Messages = &'static [(&'static str, &'static str)];
 
@@ -374,84 +338,19 @@ async fn await_info(client: &mut Client, stream: &str, holds: impl Fn(&Value) ->
     .await;
 }
 
-impl Cluster {
-    /// Sends SIGHUP, and returns what the node logs until the reload has ended.
-    fn reload_settings(&self, node: usize) -> String {
-        let before = self.log(node).len();
-        self.sighup(node);
-        wait_for("a reload", || {
-            let log = self.log(node).split_off(before);
-            (log.contains("settings reloaded") || log.contains("nothing changed")).then_some(log)
-        })
-    }
-}
-
-#[test]
-fn sighup_applies_peers_and_leaves_the_members_alone() {
-    let mut cluster = Cluster::start();
-    cluster.insist(&["pub", "ORDERS", "orders.a", "one"], None);
-
-    cluster.add_server();
-    for node in 0..3 {
-        cluster.write_settings(node, "");
-        let log = cluster.reload_settings(node);
-        assert!(log.contains("settings reloaded") && !log.contains("restart"), "{log}");
-    }
-    let joiner = 3;
-    cluster.write_settings(joiner, "servers = 'n1, n2, n3'\njoins = true");
-    cluster.run(joiner);
-    assert_eq!(cluster.insist(&["peer", "add", "ORDERS", JOINER], None), "n4 was added\n");
-    cluster.holds(joiner, &["one"]);
-}
-
-#[test]
-fn sighup_reports_what_it_cannot_apply() {
-    let mut cluster = Cluster::stopped();
-    cluster.run_with(0, &["--timer", "lost_quorum=20s"]);
-    let path = cluster.path("n1.toml");
-    let original = fs::read_to_string(&path).expect("a file");
-    let cases = [
-        ("[peers]", "[peers", "nothing changed: config file"),
-        ("n1.key", "n2.key", "nothing changed: "),
-        ("name = 'n1'", "name = 'n2'", "this server runs as \"n1\""),
-        ("dir = 'n1'", "dir = 'other'", "need a restart: dir\n"),
-        ("'50ms'", "'60ms'\nlost_quorum = '1s'", "need a restart: timers.heartbeat\n"),
-        ("[tls]", "max_age = '1h'\n[tls]", "need a restart: stream ORDERS.max_age\n"),
-        ("ORDERS", "OTHERS", "need a restart: stream ORDERS, stream OTHERS\n"),
-    ];
-    for (old, new, expected) in cases {
-        fs::write(&path, original.replace(old, new)).expect("a file");
-        let log = cluster.reload_settings(0);
-        assert!(log.contains(expected), "{new}: {log}");
-    }
-    cluster.stop(0);
-}
-
-#[test]
-fn sighup_applies_certificates() {
-    let (mut cluster, renewed) = (Cluster::stopped(), Cluster::stopped());
-    cluster.run(0);
-    let info = || cluster.output(&["get", "NONE"], Some(0)).expect_err("there is no such stream");
-    for file in ["ca.pem", "n1.pem", "n1.key", "me.pem", "me.key"] {
-        let file = format!("certs/{file}");
-        fs::copy(renewed.path(&file), cluster.path(&file)).expect("a copy");
-    }
-    assert!(!info().contains("stream not found"), "the node still has the old CA");
-    cluster.reload_settings(0);
-    assert_contains(info(), "stream not found");
-}
-
 const MANUAL: &str = concat!(
     include_str!("../../../docs/configuration.md"),
     include_str!("../../../docs/limits.md")
 );
 
-/// The rows of the table in a section of the manual, without its header.
-fn table(section: &str) -> Vec<Vec<&'static str>> {
+/// The rows of the table in a section of the manual, each with its cells by the column's title.
+fn table(section: &str) -> Vec<BTreeMap<&'static str, &'static str>> {
     let (_, rest) = MANUAL.split_once(&format!("\n## {section}\n")).expect(section);
     let rows = rest.lines().skip_while(|line| !line.starts_with('|'));
-    let rows = rows.take_while(|line| line.starts_with('|')).skip(2);
-    rows.map(|row| row.split('|').skip(1).map(str::trim).collect()).collect()
+    let mut rows = rows.take_while(|line| line.starts_with('|'));
+    let cells = |row: &'static str| row.split('|').map(str::trim);
+    let titles = rows.next().expect(section);
+    rows.skip(1).map(|row| cells(titles).zip(cells(row)).collect()).collect()
 }
 
 fn code(cell: &str) -> Option<&str> {
@@ -460,7 +359,7 @@ fn code(cell: &str) -> Option<&str> {
 
 #[test]
 fn the_manual_has_every_key() {
-    let documented = |section| table(section).into_iter().filter_map(|row| code(row[0]));
+    let documented = |section| table(section).into_iter().filter_map(|row| code(row["Key"]));
     let fields = |value: Value| value.as_object().expect("a struct").keys().cloned().collect();
     // The error for an unknown key lists the known ones.
     let listed = |section: &str| -> BTreeSet<String> {
@@ -469,12 +368,19 @@ fn the_manual_has_every_key() {
         let list = list.split(" in ").next().unwrap_or(list);
         list.split(", ").map(|key| key.trim_matches('`').to_owned()).collect()
     };
+    // The keys that the error does not list are checked one by one.
     #[cfg(feature = "nats")]
-    let later_keys =
-        ["encryption", "http", "jetstream", "nats_leaf", "nats_system"].map(str::to_owned);
+    {
+        let keys: BTreeSet<_> = documented("Server").map(str::to_owned).collect();
+        let mut known = listed("");
+        known.extend(["encryption", "http", "jetstream", "nats_system"].map(str::to_owned));
+        assert!(known.is_subset(&keys), "the manual lacks {:?}", &known - &keys);
+        for key in keys {
+            let error = read(&format!("{key} = 0.5")).expect_err(&key);
+            assert!(!error.contains("unknown field"), "{error}");
+        }
+    }
     let sections = [
-        #[cfg(feature = "nats")]
-        ("Server", listed("").into_iter().chain(later_keys).collect()),
         ("JetStream", listed("[jetstream]")),
         #[cfg(feature = "nats")]
         ("NATS", listed("[nats]")),
@@ -490,18 +396,6 @@ fn the_manual_has_every_key() {
 }
 
 #[test]
-#[cfg(feature = "nats")]
-fn the_manual_has_every_flag() {
-    let help = jetwake(&["node", "--help"]).run().succeeds();
-    let flags = help.lines().filter_map(|line| line.strip_prefix("      --")?.split(' ').next());
-    // The flags for logging belong to every command.
-    let flags = flags.filter(|flag| !flag.starts_with("log")).map(|flag| format!("--{flag}"));
-    let rows = ["Server", "JetStream", "TLS", "Encryption", "NATS"].into_iter().flat_map(table);
-    let documented: BTreeSet<_> = rows.filter_map(|row| code(row[1])).map(str::to_owned).collect();
-    assert_eq!(documented, flags.collect());
-}
-
-#[test]
 fn the_manual_has_the_right_defaults_and_units() {
     let defaults = read(&format!("{SERVER}{STREAM}")).expect("valid");
     let same = |text: &str| {
@@ -510,11 +404,9 @@ fn the_manual_has_the_right_defaults_and_units() {
         assert!(groups == defaults.groups, "{text}");
         assert!(limits == defaults.limits && timers == defaults.timers, "{text}");
     };
-    for (section, header, column) in
-        [("Streams", "", 2), ("Timers", "[timers]\n", 1), ("Limits", "[limits]\n", 2)]
-    {
+    for (section, header) in [("Streams", ""), ("Timers", "[timers]\n"), ("Limits", "[limits]\n")] {
         for row in table(section) {
-            match (code(row[0]), code(row[column])) {
+            match (code(row["Key"]), code(row["Default"])) {
                 (Some(key), Some(value)) => {
                     same(&format!("{SERVER}{STREAM}{header}{key} = {value}"))
                 }
@@ -522,29 +414,18 @@ fn the_manual_has_the_right_defaults_and_units() {
             }
         }
     }
-    for row in table("Server").iter().filter(|row| !row[0].contains("plaintext")) {
-        if let (Some(key), Some(value)) = (code(row[0]), code(row[2])) {
+    for row in table("Server").iter().filter(|row| !row["Key"].contains("plaintext")) {
+        if let (Some(key), Some(value)) = (code(row["Key"]), code(row["Default"])) {
             same(&format!("{SERVER}{key} = {value}\n{STREAM}"));
         }
     }
     for row in table("Limits") {
-        let takes_bytes = limits(&format!("{} = '1KB'", row[0].trim_matches('`'))).is_ok();
-        assert_eq!(takes_bytes, row[1] == "bytes", "{row:?}");
+        let takes_bytes = limits(&format!("{} = '1KB'", row["Key"].trim_matches('`'))).is_ok();
+        assert_eq!(takes_bytes, row["Type"] == "bytes", "{row:?}");
     }
     let example = MANUAL.split("```").nth(1).and_then(|block| block.strip_prefix("toml"));
     assert_eq!(
         first_stream(&read(example.expect("an example")).expect("valid")).max_bytes,
         10 << 30
     );
-}
-
-#[test]
-fn login_flags_apply_to_a_nats_connection_of_the_file() {
-    let section = "servers = ['nats://127.0.0.1:1']\ncredentials = 'of-the-file.creds'\n";
-    for (top, name) in [("", "nats_leaf"), ("", "nats_clients"), ("transport = 'nats'\n", "nats")] {
-        let (dir, path) = write(&format!("{SERVER}{top}{STREAM}[{name}]\n{section}"));
-        let mut node = jetwake(&["node", "--until-stdin-closes", "--user", "u", "--config"]);
-        node.arg(path).arg("--server-ca").arg(dir.path().join("missing.pem"));
-        node.run().fails(1, "missing.pem");
-    }
 }

@@ -1,10 +1,9 @@
-//! A cluster is upgraded one node at a time while a client publishes.
+//! A cluster is upgraded one server at a time while NATS clients publish and consume.
 //!
-//! `JETWAKE_PREVIOUS` names the program of the previous release. Without it, the nodes start with
+//! `JETWAKE_PREVIOUS` names the program of the previous release. Without it, the servers start with
 //! this build too, which tests a rolling restart.
 
-use std::ffi::OsStr;
-use std::process::Command;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
@@ -12,11 +11,26 @@ use async_nats::jetstream::consumer::{PullConsumer, pull};
 use async_nats::jetstream::message::PublishMessage;
 use async_nats::jetstream::{self, stream};
 use futures_util::StreamExt;
+use futures_util::future::join_all;
+use serde_json::json;
+use tokio::time::timeout;
 
 use crate::rig::Cluster;
-use crate::support::{
-    PROGRAM, Ports, Process, Processes, Run, ensure, eventually, node_name, wait_for,
-};
+use crate::support::{PROGRAM, block_on, ensure, eventually, wait_for};
+
+/// The number of publishes that are in flight together, and the size of a pull.
+const BATCH: usize = 20;
+/// The number of messages by which the publisher may be ahead of the consumer.
+const LEAD: usize = 200;
+
+/// Three running servers of the previous release, which restart with this build.
+fn start_previous() -> Cluster {
+    let mut cluster = Cluster::stopped();
+    cluster.program = std::env::var_os("JETWAKE_PREVIOUS").unwrap_or(PROGRAM.into());
+    cluster.run_all();
+    cluster.program = PROGRAM.into();
+    cluster
+}
 
 fn line(number: usize) -> String {
     format!("{number:08} {}", "x".repeat(number % 2000))
@@ -31,66 +45,127 @@ impl Drop for Done<'_> {
     }
 }
 
-#[test]
-fn a_rolling_upgrade_under_load_loses_no_message() {
-    let mut cluster = Cluster::stopped();
-    cluster.program = std::env::var_os("JETWAKE_PREVIOUS");
-    (0..3).for_each(|node| cluster.run(node));
-    cluster.program = None;
-    let mut publisher = cluster.client(&["pub", "ORDERS", "orders.new", "--ids"], None);
-    let mut publisher = Process::spawn(&mut publisher);
-    let (sent, done) = (AtomicUsize::new(0), AtomicBool::new(false));
-    std::thread::scope(|scope| {
-        let _done = Done(&done);
-        scope.spawn(|| {
-            while !done.load(SeqCst) {
-                let number = sent.fetch_add(1, SeqCst);
-                publisher.send(format!("{number}\t{}", line(number)));
-                std::thread::sleep(Duration::from_millis(1));
-            }
-        });
-        let await_more = |cluster: &Cluster, node: usize| {
-            let wanted = (sent.load(SeqCst) + 200).to_string();
-            let has = || cluster.output(&["get", "ORDERS", &wanted], Some(node)).ok();
-            wait_for("new messages", || has().filter(|found| !found.is_empty()));
+/// A publisher of ORDERS and a client of its consumer C. Both return the payloads by sequence.
+#[derive(Default)]
+struct Load {
+    addresses: Vec<String>,
+    /// The number of messages that the stream has acknowledged.
+    published: AtomicUsize,
+    /// The number of messages that the consumer has delivered.
+    consumed: AtomicUsize,
+    stops_publishing: AtomicBool,
+    stops_consuming: AtomicBool,
+}
+
+impl Load {
+    async fn connect(&self) -> jetstream::Context {
+        let client = async_nats::connect(&self.addresses).await.expect("a connection");
+        jetstream::ContextBuilder::new().timeout(Duration::from_secs(2)).build(client)
+    }
+
+    /// Repeats each publish under its message id until it is acknowledged.
+    async fn publish(&self) -> BTreeMap<u64, String> {
+        let (context, mut stored) = (self.connect().await, BTreeMap::new());
+        let store = async |number: usize| {
+            let message =
+                PublishMessage::build().message_id(number.to_string()).payload(line(number).into());
+            let publish = async || context.send_publish("orders.new", message.clone()).await?.await;
+            (eventually("an acknowledgement", publish).await.sequence, line(number))
         };
+        while !self.stops_publishing.load(SeqCst) {
+            let numbers = stored.len()..stored.len() + BATCH;
+            for (sequence, payload) in join_all(numbers.map(&store)).await {
+                assert_eq!(stored.insert(sequence, payload), None, "{sequence} was given twice");
+            }
+            self.published.store(stored.len(), SeqCst);
+            eventually("the consumer to keep up", async || {
+                self.consumed.load(SeqCst) + LEAD >= stored.len()
+                    || self.stops_publishing.load(SeqCst)
+            })
+            .await;
+        }
+        stored
+    }
+
+    /// Acknowledges each delivery. No pull may get a message whose ack was confirmed before it.
+    async fn consume(&self) -> BTreeMap<u64, String> {
+        let context = self.connect().await;
+        let find = async || context.get_consumer_from_stream("C", "ORDERS").await;
+        let consumer: PullConsumer = eventually("the consumer", find).await;
+        let (mut delivered, mut confirmed) = (BTreeMap::new(), BTreeSet::new());
+        while !self.stops_consuming.load(SeqCst) {
+            let pull = consumer.batch().max_messages(BATCH).expires(Duration::from_millis(500));
+            // A pull fails if its server stops. The next one gets its messages.
+            let Ok(responses) = pull.messages().await else { continue };
+            let responses: Vec<_> = responses.collect().await;
+            let mut acks = Vec::new();
+            for message in responses.into_iter().flatten() {
+                let sequence = message.info().expect("a delivery").stream_sequence;
+                assert!(!confirmed.contains(&sequence), "{sequence} was delivered after its ack");
+                let payload = String::from_utf8(message.payload.to_vec()).expect("a line");
+                assert_eq!(*delivered.entry(sequence).or_insert(payload.clone()), payload);
+                acks.push(async move {
+                    let ack = timeout(Duration::from_secs(2), message.double_ack()).await;
+                    matches!(ack, Ok(Ok(()))).then_some(sequence)
+                });
+            }
+            confirmed.extend(join_all(acks).await.into_iter().flatten());
+            self.consumed.store(delivered.len(), SeqCst);
+        }
+        delivered
+    }
+
+    /// Waits until 200 further messages have reached a server's replica and the consumer's client.
+    fn await_more(&self, cluster: &Cluster, node: usize) {
+        let wanted = self.published.load(SeqCst) + 200;
+        cluster.insist(&["get", "ORDERS", &wanted.to_string()], Some(node));
+        wait_for("new deliveries", || self.consumed.load(SeqCst) >= wanted);
+    }
+}
+
+#[test]
+fn a_rolling_upgrade_under_load_loses_and_doubles_no_message() {
+    let mut cluster = start_previous();
+    cluster.create_orders();
+    let config =
+        json!({ "durable_name": "C", "ack_policy": "explicit", "ack_wait": 2_000_000_000 });
+    cluster.api("CONSUMER.CREATE.ORDERS.C", &json!({ "stream_name": "ORDERS", "config": config }));
+    let addresses = (0..3).map(|node| cluster.nats_address(node)).collect();
+    let load = Load { addresses, ..Load::default() };
+    let (stored, delivered) = std::thread::scope(|scope| {
+        let (publishing, consuming) = (Done(&load.stops_publishing), Done(&load.stops_consuming));
+        let publisher = scope.spawn(|| block_on(load.publish()));
+        let consumer = scope.spawn(|| block_on(load.consume()));
         for node in 0..3 {
-            await_more(&cluster, node);
+            load.await_more(&cluster, node);
             if node == 1 {
                 cluster.kill(node)
             } else {
                 cluster.stop(node)
             }
             // The other two commit, whichever releases they run.
-            await_more(&cluster, (node + 1) % 3);
+            load.await_more(&cluster, (node + 1) % 3);
             cluster.run(node);
-            await_more(&cluster, node);
+            load.await_more(&cluster, node);
             let format = std::fs::read_to_string(cluster.dir(node).join("format")).unwrap();
             assert_eq!(format, "jetwake disk 7\n");
         }
+        drop(publishing);
+        let stored = publisher.join().expect("the publisher succeeds");
+        for node in 0..3 {
+            wait_for("every ack on each replica of the consumer", || {
+                let info = cluster.info("ORDERS.C", node);
+                ensure(info["ack_floor"]["stream_seq"] == stored.len(), info)
+            });
+        }
+        drop(consuming);
+        (stored, consumer.join().expect("the consumer succeeds"))
     });
-    publisher.finish();
-    cluster.assert_replicated((0..sent.into_inner()).map(line).collect());
-
-    // The previous release would halt at entries that it does not know, so it must not start.
-    cluster.program = std::env::var_os("JETWAKE_PREVIOUS");
-    if cluster.program.is_some() {
-        cluster.stop(0);
-        cluster.node(0).run().fails(1, "jetwake disk 7");
-    }
-}
-
-fn serve(servers: &mut Processes, ports: &Ports, node: usize, program: &OsStr) {
-    let (name, conf) = (node_name(node), servers.file(node, "conf"));
-    std::fs::write(&conf, format!("server_name: {name}\nlisten: {}", ports.address(node))).unwrap();
-    let routes = [0, 1, 2].map(|at| format!("{}={}", node_name(at), ports.address(3 + at)));
-    let mut command = Command::new(program);
-    command.args(["serve", "--until-stdin-closes", "--insecure-plaintext", "-c"]).arg(conf);
-    command.args(["--routes", &routes.join(","), "-sd"]).arg(servers.dir(node));
-    for timer in ["election_min=1s", "election_max=2s", "heartbeat=100ms", "lost_quorum=3s"] {
-        command.args(["--timer", timer]);
-    }
-    servers.launch(node, &mut command);
+    assert!(stored.keys().copied().eq(1..=stored.len() as u64), "a message was stored twice");
+    assert!(delivered == stored, "{} delivered, {} stored", delivered.len(), stored.len());
+    let payloads = Vec::from_iter(stored.into_values());
+    (0..3).for_each(|node| cluster.holds(node, &payloads));
+    cluster.checked(&["--consumers"], None);
 }
 
 /// Creates a stream and its consumer if `sequence` is 1. Then publishes that message, consumes it,
@@ -130,12 +205,10 @@ async fn pass_message(context: &jetstream::Context, name: &str, replicas: usize,
 
 #[tokio::test]
 async fn streams_and_consumers_are_created_and_served_with_every_mix_of_releases() {
-    let (mut servers, ports) = (Processes::new(node_name), Ports::claim());
-    let previous = std::env::var_os("JETWAKE_PREVIOUS").unwrap_or(PROGRAM.into());
-    (0..3).for_each(|node| serve(&mut servers, &ports, node, &previous));
+    let mut cluster = start_previous();
     for upgraded in 0..=3 {
         // With mixed releases, the client is first on an old server and then on a new one.
-        let address = ports.address(1);
+        let address = cluster.nats_address(1);
         let client = eventually("a connection", async || async_nats::connect(&address).await).await;
         let context = jetstream::new(client);
         for (created, replicas) in (0..=upgraded).flat_map(|created| [(created, 3), (created, 1)]) {
@@ -144,9 +217,9 @@ async fn streams_and_consumers_are_created_and_served_with_every_mix_of_releases
         }
         match upgraded {
             3 => break,
-            1 => servers.kill(upgraded),
-            _ => servers.stop(upgraded),
+            1 => cluster.kill(upgraded),
+            _ => cluster.stop(upgraded),
         }
-        serve(&mut servers, &ports, upgraded, PROGRAM.as_ref());
+        cluster.run(upgraded);
     }
 }

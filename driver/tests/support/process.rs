@@ -161,6 +161,18 @@ impl Processes {
         self.slots.entry(index).or_default().insert(process)
     }
 
+    /// Starts `jetwake serve`, and waits until it is ready.
+    pub(crate) fn launch_server(&mut self, index: usize, command: &mut Command) {
+        let starts = |this: &Self| this.log(index).matches("Server is ready").count();
+        let before = starts(self);
+        self.launch(index, command);
+        wait_for("the server to start", || {
+            let status = self.process_mut(index).child.try_wait().expect("a status");
+            assert_eq!(status, None, "the server has exited");
+            starts(self) > before
+        });
+    }
+
     pub(crate) fn runs(&self, index: usize) -> bool {
         self.slots.get(&index).is_some_and(Option::is_some)
     }

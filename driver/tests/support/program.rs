@@ -1,7 +1,7 @@
 //! Running a program to its end, and checking what it printed.
 
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
@@ -14,6 +14,11 @@ pub(crate) fn jetwake(arguments: &[&str]) -> Command {
     let mut command = Command::new(PROGRAM);
     command.args(arguments);
     command
+}
+
+/// The executable of an example. Cargo builds it unless a single test target is selected.
+pub(crate) fn example(name: &str) -> PathBuf {
+    Path::new(PROGRAM).with_file_name("examples").join(name)
 }
 
 /// The program in `JETWAKE_PROGRAM`, or else this build. Long runs need an optimized one.

@@ -5,35 +5,50 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use jetwake::trace::{Reader, Record, Replay};
 use rustix::process::Signal;
 
 use crate::support::{
-    PROGRAM, Process, Run, assert_contains, certify, connect_to_node, golden, jetwake, tempdir,
-    utf8, wait_for,
+    PROGRAM, Ports, Process, Processes, Run, assert_contains, certify, connect_to_node, golden,
+    jetwake, node_name, tempdir, utf8, wait_for,
 };
 
-const NODE: [&str; 7] = ["node", "--name", "n1", "--listen", "127.0.0.1:0", "--stream", "S=s.>"];
 const PLAINTEXT: &str = "--insecure-plaintext";
 
-/// The command of a plaintext node with the stream S.
-fn node(dir: &Path, flags: &[&str]) -> Command {
-    jetwake(&[&NODE, &[PLAINTEXT, "--dir", utf8(dir)][..], flags].concat())
-}
-
-/// The same, under a limit of the shell.
-fn limited(limit: &str, dir: &Path) -> Command {
-    let mut command = Command::new("sh");
-    command.args(["-c", &format!("ulimit {limit} && exec \"$@\""), "sh", PROGRAM]);
-    command.args(node(dir, &[]).get_args());
+/// The command of a server on a free port, which runs until its input ends.
+fn serve(dir: &Path, flags: &[&str]) -> Command {
+    let mut command = jetwake(&["serve", "--until-stdin-closes", "--name", "n1", "--port", "-1"]);
+    command.arg("--dir").arg(dir).args(flags);
     command
 }
 
-/// Starts a node, and returns it with its address once it is ready.
-fn start(mut command: Command) -> (Process, String) {
-    let process = Process::spawn(command.arg("--until-stdin-closes").stderr(Stdio::null()));
-    let address = process.listening();
-    (process, address)
+/// The flag that makes a server the first of two. Only a server with routes takes jetwake's own
+/// commands.
+fn routes(ports: &Ports) -> String {
+    format!("--routes=n1={},n2={}", ports.address(0), ports.address(1))
+}
+
+/// A command of the program under a limit of the shell.
+fn limited(limit: &str, program: &Command) -> Command {
+    let mut command = Command::new("sh");
+    command.args(["-c", &format!("ulimit {limit} && exec \"$@\""), "sh", PROGRAM]);
+    command.args(program.get_args());
+    command
+}
+
+/// Starts a server as process 0, and waits until it is ready.
+fn start(mut command: Command) -> Processes {
+    let mut server = Processes::new(node_name);
+    server.launch_server(0, &mut command);
+    server
+}
+
+/// Checks that a server exits with 1 and this error while its input is open. Returns its log.
+#[track_caller]
+fn fails_to_start(mut command: Command, error: &str) -> String {
+    let mut server = Processes::new(node_name);
+    assert_eq!(server.launch(0, &mut command).exit_code(), Some(1));
+    assert_contains(server.log(0), error);
+    server.log(0)
 }
 
 /// A client command for one plaintext node.
@@ -43,18 +58,14 @@ fn client(address: &str, arguments: &[&str]) -> Command {
 
 #[test]
 fn usage_errors_exit_2_and_say_what_was_expected() {
-    let node = ["node", "--name", "n1", "--listen", "x", "--dir", "/nowhere", "--stream", "S=s"];
-    let plain = |more: &[&'static str]| [&node[..], &["--insecure-plaintext"], more].concat();
-    let cases: [(&[&str], &str); 13] = [
+    let cases: [(&[&str], &str); 11] = [
         (&[], "Usage: jetwake"),
-        (&["node", "--bogus"], "unexpected argument '--bogus'"),
-        (&["node"], "name: missing, expected the name of this server"),
-        (&["node", "--peer", "n2="], "expected NAME=VALUE"),
-        (&["node", "--timer", "heartbeat=soon"], "found \"soon\", expected a duration"),
-        (&node, "tls: missing, expected ca, certificate and key"),
-        (&plain(&["--peer", "n2=foo"]), "peers.n2: found \"foo\", expected HOST:PORT"),
-        (&plain(&["--limit", "message=much"]), "limits.message: found \"much\", expected a whole"),
-        (&plain(&["--limit", "batch_time=5"]), "limits.batch_time: found 5, expected a duration"),
+        (&["serve", "--bogus"], "unexpected argument '--bogus'"),
+        (&["serve", "--user", "u"], "--pass <PASS>"),
+        (&["serve", "--port", "any"], "expected a port, or -1"),
+        (&["serve", "--limit", "message="], "expected NAME=VALUE"),
+        (&["serve", "--timer", "heartbeat=soon"], "found \"soon\", expected a duration"),
+        (&["serve", "--routes", "n2=foo:bar"], "--routes: expected HOST or HOST:PORT"),
         (&["pub", "S"], "<SUBJECT>"),
         (&["pub", "S", "s.*", "x", "-n", "here:1"], "subject \"s.*\": expected no wildcards"),
         (&["get", "S", "-n", "here:1"], "expected --ca, --certificate and --key, or --insecure"),
@@ -69,7 +80,7 @@ fn usage_errors_exit_2_and_say_what_was_expected() {
 
 #[test]
 fn every_command_has_help() {
-    for command in ["node", "pub", "get", "info", "certify", "decode", "replay"] {
+    for command in ["serve", "pub", "get", "info", "certify", "decode", "replay"] {
         let help = jetwake(&[command, "--help"]).run().succeeds();
         assert_contains(help, &format!("Usage: jetwake {command}"));
     }
@@ -92,24 +103,13 @@ fn the_help_has_the_manuals_cluster_and_a_purpose_for_each_command() {
     }
 }
 
-#[test]
-fn the_settings_that_the_help_shows_run() {
-    let help = jetwake(&["node", "--help"]).run().succeeds();
-    let (_, example) = help.split_once("is the home directory:\n").expect("an example");
-    let dir = tempdir();
-    let file = dir.path().join("n1.toml");
-    std::fs::write(&file, example).expect("a file in it");
-    certify(&dir.path().join("certs"), "n1").succeeds();
-    let (node, _) = start(jetwake(&["node", "--listen", "127.0.0.1:0", "--config", utf8(&file)]));
-    node.stop();
-}
-
 /// Fails if a node with many clients has no file descriptors left for its disk.
 #[test]
 fn a_node_has_as_many_files_as_the_system_allows() {
     let dir = tempdir();
-    let (node, _) = start(limited("-Sn 64", dir.path()));
-    let limits = std::fs::read_to_string(format!("/proc/{}/limits", node.child.id())).unwrap();
+    let server = start(limited("-Sn 64", &serve(dir.path(), &[])));
+    let process = server.process(0).child.id();
+    let limits = std::fs::read_to_string(format!("/proc/{process}/limits")).unwrap();
     let files = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
     let files: Vec<_> = files.expect("a line on files").split_whitespace().collect();
     assert_eq!(files[0], files[1], "the soft and the hard limit");
@@ -119,89 +119,70 @@ fn a_node_has_as_many_files_as_the_system_allows() {
 #[tokio::test]
 async fn clients_get_the_files_that_a_node_does_not_need() {
     let (dir, prefix) = (tempdir(), "the system allows 200 open files, expected ");
-    let error = limited("-n 200", dir.path()).arg("--until-stdin-closes").run().fails(1, prefix);
+    let ports = Ports::claim();
+    let command = serve(dir.path(), &[&routes(&ports)]);
+    let error = fails_to_start(limited("-n 200", &command), prefix);
     let needed = error.split_once(prefix).and_then(|(_, rest)| rest.split(' ').next());
     let needed: usize = needed.expect(&error).parse().expect(&error);
 
-    let (_node, address) = start(limited(&format!("-n {}", needed + 2), dir.path()));
+    let _server = start(limited(&format!("-n {}", needed + 2), &command));
+    let address = ports.address(0);
     let mut clients = Vec::new();
     for _ in 0..2 {
         let mut client = connect_to_node(&address).await;
-        client.info("S").await.expect("there is room for it");
+        client.info("").await.expect("there is room for it");
         clients.push(client);
     }
-    let refused = connect_to_node(&address).await.info("S").await.expect_err("there is no room");
+    let refused = connect_to_node(&address).await.info("").await.expect_err("there is no room");
     assert_contains(refused, "there are 2 clients already");
 }
 
 #[test]
-fn a_node_that_cannot_start_says_why() {
-    let dir = tempdir();
-    let file = dir.path().join("node.toml");
-    let sound = "name = 'n1'\nlisten = '127.0.0.1:0'\ndir = 'd'\n\
-                 stream = [{ name = 'S', subjects = ['s'] }]\n";
-    let holder = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let port = holder.local_addr().expect("an address").port();
-    let taken = format!("insecure_plaintext = true\n{}", sound.replace(":0", &format!(":{port}")));
-    let cases = [
-        ("name = 1".to_owned(), "node.toml: TOML parse error at line 1".to_owned()),
-        (sound.to_owned(), "node.toml, with flags: tls: missing".to_owned()),
-        (taken, format!("cannot listen on 127.0.0.1:{port}: Address already in use")),
+fn a_server_that_cannot_start_says_why() {
+    let (dir, ports) = (tempdir(), Ports::claim());
+    std::fs::write(dir.path().join("cut.conf"), "port: [").expect("a file in it");
+    let (routes, taken) = (routes(&ports), ports.address(0));
+    let _holder = std::net::TcpListener::bind(&taken).expect("a free port");
+    let cases: [(&[&str], &str); 7] = [
+        (&["--config=absent.conf"], "cannot read absent.conf: No such file"),
+        (&["--config=cut.conf"], "cut.conf:1: expected ]"),
+        (&["--limit=message=much"], "limits.message: found \"much\", expected a whole"),
+        (&["--limit=batch_time=5"], "limits.batch_time: found 5, expected a duration"),
+        (&[&routes, "--auth=token"], "cluster: needs certificates for the servers"),
+        (&[&routes], &format!("cannot listen on {taken}: Address already in use")),
         (
-            format!("{sound}tls = {{ ca = 'ca.pem', certificate = 'n1.pem', key = 'n1.key' }}"),
-            "ca.pem: expected certificates in PEM: ".to_owned(),
+            &[&routes, "--ca=ca.pem", "--certificate=n1.pem", "--key=n1.key"],
+            "ca.pem: expected certificates in PEM: ",
         ),
     ];
-    for (text, expected) in cases {
-        std::fs::write(&file, text).expect("a file in it");
-        jetwake(&["node", "--config", utf8(&file)]).run().fails(1, &expected);
+    for (flags, expected) in cases {
+        let mut command = serve("data".as_ref(), flags);
+        command.current_dir(&dir);
+        fails_to_start(command, expected);
     }
-    let commented = dir.path().join("stream.json");
-    std::fs::write(&commented, "// Orders\n{ \"name\": \"S\" }").expect("a file in it");
-    jetwake(&["node", "--config", utf8(&commented)]).run().fails(1, "stream.json: invalid JSON");
-    let absent = jetwake(&["node", "--config", "absent.toml"]).run();
-    absent.fails(1, "config file absent.toml: No such file");
 }
 
 #[test]
 fn a_data_directory_serves_one_node_at_a_time() {
     let dir = tempdir();
-    let (first, _) = start(node(dir.path(), &[]));
-    let (path, process) = (dir.path().display(), first.child.id());
+    let first = start(serve(dir.path(), &[]));
+    let (path, process) = (dir.path().display(), first.process(0).child.id());
     let expected = format!("data directory {path}: in use by another node (process {process})");
-    node(dir.path(), &[]).run().fails(1, &expected);
+    fails_to_start(serve(dir.path(), &[]), &expected);
     drop(first);
-    start(node(dir.path(), &[]));
+    start(serve(dir.path(), &[]));
 }
 
 #[test]
-fn a_node_ends_with_its_parent_and_on_signals() {
+fn a_server_ends_with_its_parent_and_on_signals() {
     let dir = tempdir();
-    start(node(dir.path(), &[])).0.stop();
+    start(serve(dir.path(), &[])).stop(0);
     for signal in [Signal::TERM, Signal::INT] {
-        let (node, _) = start(node(dir.path(), &[]));
-        node.signal(signal);
-        node.ends_well();
+        let mut server = start(serve(dir.path(), &[]));
+        server.process(0).signal(signal);
+        assert_eq!(server.process(0).line(), None);
+        assert_eq!(server.process_mut(0).exit_code(), Some(0));
     }
-}
-
-#[test]
-fn a_recorded_run_begins_with_its_settings() {
-    let dir = tempdir();
-    let trace = dir.path().join("trace");
-    start(node(&dir.path().join("data"), &["--trace", utf8(&trace), "--seed", "42"])).0.stop();
-    let (mut reader, mut replay) = (Reader::default(), Replay::default());
-    reader.push(&std::fs::read(&trace).expect("a trace"));
-    let mut seeds = Vec::new();
-    while let Some(record) = reader.next_record().expect("a sound trace") {
-        if let Record::Start(config) = &record {
-            seeds.push(config.seed);
-        }
-        replay.record(record).expect("the same commands");
-    }
-    assert_eq!(seeds, [42]);
-    assert!(replay.events >= 1, "the opened disk is an event");
-    assert!(!reader.has_rest());
 }
 
 #[test]
@@ -212,57 +193,10 @@ fn a_trace_of_the_first_release_replays_although_its_texts_were_reworded() {
 }
 
 #[test]
-fn a_recorded_run_replays_the_same_and_a_damaged_one_is_named() {
-    let dir = tempdir();
-    let trace = dir.path().join("n1.trace");
-    let (node, address) = start(node(&dir.path().join("data"), &["--trace", utf8(&trace)]));
-    for payload in ["one", "two", "three"] {
-        client(&address, &["pub", "S", "s.x", payload]).run().succeeds();
-    }
-    node.stop();
-    let printed = jetwake(&["replay"]).arg(&trace).run().succeeds();
-    assert!(printed.ends_with("commands: all match the trace\n"), "{printed}");
-
-    let mut bytes = std::fs::read(&trace).expect("a trace");
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 1;
-    std::fs::write(&trace, bytes).expect("a damaged trace");
-    jetwake(&["replay"]).arg(&trace).run().fails(1, "n1.trace: the record at byte");
-}
-
-#[test]
-fn pub_reports_the_stored_messages_beside_an_invalid_or_refused_line() {
-    let large = format!("one\n{}\nthree\n", "x".repeat(9 << 20));
-    let no_tab = "a\tone\nb\ttwo\nno id\nc\tthree\n";
-    for (flags, input, error) in [
-        (&["--ids"][..], no_tab, "error: line 3: found a line without a tab"),
-        (&[], &large, "message 2 refused: "),
-    ] {
-        let dir = tempdir();
-        let (_node, address) = start(node(dir.path(), &[]));
-        let mut publisher = client(&address, &["pub", "S", "s.x"]);
-        let ended = publisher.args(flags).run_with_input(input.as_bytes());
-        assert!(ended.fails(1, error).starts_with(error), "{ended:?}");
-        assert!(ended.stdout.starts_with("stored 2 at sequence 1 to 2 "), "{ended:?}");
-    }
-}
-
-#[test]
 fn a_publisher_that_finds_no_leader_names_the_first_message_that_waits() {
     let mut publisher = client("127.0.0.1:1", &["pub", "S", "s.x", "--patience", "100ms"]);
     let error = "error: message 1 was not acknowledged: no leader of stream \"S\"";
     assert!(publisher.run_with_input(b"one\ntwo\n").fails(1, error).starts_with(error));
-}
-
-#[test]
-fn a_line_is_published_while_the_next_is_written() {
-    let dir = tempdir();
-    let (_node, address) = start(node(dir.path(), &[]));
-    let mut publisher = Process::spawn(&mut client(&address, &["pub", "S", "s.x"]));
-    publisher.child.stdin.as_mut().unwrap().write_all(b"one\ntw").expect("it reads");
-    wait_for("the first line", || client(&address, &["get", "S"]).run().stdout.contains("one"));
-    publisher.send("o");
-    assert!(publisher.finish().starts_with("stored 2 at sequence 1 to 2 "));
 }
 
 /// New lines do not restart the search for a leader.
@@ -287,14 +221,11 @@ fn a_directory_without_a_copy_of_a_stream_is_named() {
 }
 
 #[test]
-fn an_unknown_stream_and_an_absent_node_have_different_errors() {
-    let dir = tempdir();
-    let (_node, address) = start(node(dir.path(), &[]));
-    let get = |address: &str| client(address, &["get", "NONE"]).run();
-    get(&address).fails(1, "node n1: stream not found (10059)");
-    let error = get("127.0.0.1:1").fails(1, "node 127.0.0.1:1: Connection refused");
-    assert_contains(error, "no node could be reached");
-    get(&format!("n7={address}")).fails(1, "found server \"n1\", expected \"n7\"");
+fn a_node_under_another_name_is_refused() {
+    let (dir, ports) = (tempdir(), Ports::claim());
+    let _server = start(serve(dir.path(), &[&routes(&ports)]));
+    let ended = client(&format!("n7={}", ports.address(0)), &["get", "S"]).run();
+    ended.fails(1, "found server \"n1\", expected \"n7\"");
 }
 
 /// Fails if a user with missing or needless certificates gets an error about malformed bytes.
@@ -304,11 +235,13 @@ fn plain_tcp_against_tls_is_named_on_both_sides() {
     certify(dir.path(), "n1").succeeds();
     let [ca, certificate, key] = ["ca.pem", "n1.pem", "n1.key"].map(|file| dir.path().join(file));
     let tls = ["--ca", utf8(&ca), "--certificate", utf8(&certificate), "--key", utf8(&key)];
-    let (_plain, address) = start(node(&dir.path().join("plain"), &[]));
+    let ports = Ports::claim();
+    let (routes, address) = (routes(&ports), ports.address(0));
+    let plain = start(serve(&dir.path().join("plain"), &[&routes]));
     let ended = jetwake(&["get", "S", "--node", &address]).args(tls).run();
     ended.fails(1, "does it run with --insecure-plaintext?");
-    let secured = dir.path().join("secured");
-    let (_tls, address) = start(jetwake(&[&NODE[..], &tls, &["--dir", utf8(&secured)]].concat()));
+    drop(plain);
+    let _secured = start(serve(&dir.path().join("secured"), &[&tls[..], &[&routes]].concat()));
     let ended = client(&address, &["get", "S"]).run();
     ended.fails(1, "the other side speaks TLS (--ca, --certificate, --key)");
 }
@@ -340,8 +273,8 @@ fn sigterm_interrupts_a_start() {
     let dir = tempdir();
     // Reading this pipe blocks the start for ever.
     Command::new("mkfifo").arg(dir.path().join("format")).run().succeeds();
-    let node = Process::spawn(&mut node(dir.path(), &[]));
+    let server = Process::spawn(serve(dir.path(), &[]).stderr(Stdio::null()));
     wait_for("the start", || dir.path().join("lock").exists());
-    node.signal(Signal::TERM);
-    node.ends_well();
+    server.signal(Signal::TERM);
+    server.ends_well();
 }
