@@ -11,15 +11,20 @@ use crate::support::{Run, ensure, jetwake, remove_parity, segments, wait_for};
 /// Damages a data directory.
 type Damage = fn(&Path);
 
-/// Each damage, with a part of the node's report.
-const DAMAGES: [(Damage, &str); 6] = [
+/// Each damage, with the group that reports it and a part of the report. A node that has lost
+/// everything knows only the meta group when it starts.
+const DAMAGES: [(Damage, &str, &str); 6] = [
     // A message that the log no longer holds, and a recent record.
-    (|dir| flip_in(dir, &line(7)), "block at sequence"),
-    (|dir| flip_in(dir, &line(3630)), "wrong checksum"),
-    (|dir| fs::remove_file(segments(dir).pop().unwrap()).unwrap(), "the segment is missing"),
-    (erase_indexes, "the index is missing or corrupt"),
-    (|dir| fs::remove_dir_all(dir.join("segments")).unwrap(), "empty, but"),
-    (|dir| fs::remove_dir_all(dir).unwrap(), "empty, but"),
+    (|dir| flip_in(dir, &line(7)), "ORDERS", "block at sequence"),
+    (|dir| flip_in(dir, &line(3630)), "ORDERS", "wrong checksum"),
+    (
+        |dir| fs::remove_file(segments(dir).pop().unwrap()).unwrap(),
+        "ORDERS",
+        "the segment is missing",
+    ),
+    (erase_indexes, ".meta", "the index is missing or corrupt"),
+    (|dir| fs::remove_dir_all(dir.join("segments")).unwrap(), ".meta", "empty, but"),
+    (|dir| fs::remove_dir_all(dir).unwrap(), ".meta", "empty, but"),
 ];
 
 /// Overwrites the index, and all files that could replace it.
@@ -60,7 +65,7 @@ fn a_node_gets_back_what_its_disk_lost() {
     let mut cluster = Cluster::start();
     let mut stored = 3600;
     publish(&cluster, 0..stored);
-    for (round, (damage, report)) in DAMAGES.into_iter().enumerate() {
+    for (round, (damage, group, report)) in DAMAGES.into_iter().enumerate() {
         // A leader that stops transfers its leadership, so the last node is mostly a follower.
         let leader = cluster.leader();
         let node = if round == 3 { leader } else { 2 };
@@ -71,9 +76,10 @@ fn a_node_gets_back_what_its_disk_lost() {
         cluster.run(node);
         // Corrupt payloads are found only after the start.
         wait_for(report, || {
-            let info = cluster.output(&["info", "ORDERS"], Some(node))?;
+            let info = cluster.output(&["info", group], Some(node))?;
             ensure(info.contains(" healthy") && info.contains(report), info)
         });
+        cluster.insist(&["info", "ORDERS", "--check"], Some(node));
         // With another node stopped, the quorum needs this one.
         let other = (node + 1) % 3;
         cluster.stop(other);
