@@ -9,7 +9,7 @@ use futures_util::StreamExt;
 use serde_json::{Value, json};
 
 use super::bed::{api, create, nats_tool, publish};
-use super::leaf::Rig;
+use super::rig::{Layout, Rig};
 use crate::support::{Run, assert_contains, noise, tempdir};
 
 const MESSAGES: u64 = 60;
@@ -104,36 +104,36 @@ async fn assert_contents(client: &Client, expected: &[Value]) {
 
 #[tokio::test]
 async fn a_backup_of_either_restores_into_the_other() {
-    let Some(real) = Rig::jetstream().await else { return };
-    let Some(mut leaf) = Rig::start(3).await else { return };
-    let (of_real, of_leaf) = (real.client(0).await, leaf.client(0).await);
+    let Some(real) = Rig::start(Layout::nats(1)).await else { return };
+    let Some(mut ours) = Rig::start(Layout::jetwake(3)).await else { return };
+    let (of_real, of_ours) = (real.client(0).await, ours.client(0).await);
     let directory = tempdir();
     let (first, second) = (directory.path().join("first"), directory.path().join("second"));
     fill(&of_real).await;
     let expected = contents(&of_real).await;
     nats(&real, "stream backup S", &first).await.expect("a backup");
-    create(&of_leaf, &json!({"name": "PROBE", "num_replicas": 3})).await;
+    create(&of_ours, &json!({"name": "PROBE", "num_replicas": 3})).await;
 
     let file = first.join("stream.arc.s2");
     let archive = std::fs::read(&file).expect("an archive");
     std::fs::write(&file, &archive[..archive.len() - 1]).expect("a writable file");
-    let error = nats(&leaf, "stream restore --replicas 3", &first).await.expect_err("truncated");
+    let error = nats(&ours, "stream restore --replicas 3", &first).await.expect_err("truncated");
     assert_contains(error, &format!("at byte {} of the backup (after message", archive.len() - 1));
     std::fs::write(&file, &archive).expect("a writable file");
-    nats(&leaf, "stream restore --replicas 3", &first).await.expect("a restore");
-    (0..3).for_each(|node| leaf.kill(node));
-    (0..3).for_each(|node| leaf.run(node));
+    nats(&ours, "stream restore --replicas 3", &first).await.expect("a restore");
+    (0..3).for_each(|node| ours.kill(node));
+    ours.run_all();
     for subject in ["STREAM.INFO.S", "CONSUMER.INFO.S.C", "CONSUMER.INFO.S.P"] {
-        leaf.leader_in(&of_leaf, subject).await;
+        ours.leader_in(&of_ours, subject).await;
     }
-    assert_contents(&of_leaf, &expected).await;
+    assert_contents(&of_ours, &expected).await;
 
-    nats(&leaf, "stream backup S --check --chunk-size 16KiB", &second).await.expect("a backup");
-    nats(&leaf, "backup validate", &second).await.expect("a valid backup");
+    nats(&ours, "stream backup S --check --chunk-size 16KiB", &second).await.expect("a backup");
+    nats(&ours, "backup validate", &second).await.expect("a valid backup");
     ask(&of_real, "STREAM.DELETE.S", json!({})).await;
     nats(&real, "stream restore --replicas 1", &second).await.expect("a restore");
     assert_contents(&of_real, &expected).await;
-    for client in [&of_real, &of_leaf] {
+    for client in [&of_real, &of_ours] {
         assert_eq!(publish(client, "s.1", "next").await.expect("an ack")["seq"], MESSAGES + 1);
     }
 }

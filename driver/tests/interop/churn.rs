@@ -1,4 +1,4 @@
-//! Creates, scales and deletes streams under publishing, while nodes and NATS servers are killed.
+//! Creates, scales and deletes streams under publishing, while servers are killed.
 //!
 //! `JETWAKE_ROUNDS` sets the number of rounds, and `JETWAKE_SEED` the choice of faults.
 
@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::bed::{api, granted};
-use super::leaf::{Layout, Rig};
+use super::rig::{Layout, Rig};
 use crate::support::{ensure, env_number, eventually, json_lines, node_name, tree};
 
 const NODES: usize = 5;
@@ -122,9 +122,9 @@ fn assert_no_orphans(rig: &Rig, node: usize) {
 async fn streams_come_scale_and_go_through_kills_without_loss_or_orphans() {
     let mut random = Random::new(env_number("JETWAKE_SEED", 1) as u64);
     // Small logs, so that new members and restarted nodes need snapshots and catchups.
-    let layout = Layout { servers: 2, ..Layout::of(NODES) };
-    let layout = layout.flags(&["--limit", "log_before_snapshot=4KiB"]);
-    let Some(mut rig) = Rig::start_with(layout).await else { return };
+    let layout =
+        Layout { flags: &["--limit", "log_before_snapshot=4KiB"], ..Layout::jetwake(NODES) };
+    let Some(mut rig) = Rig::start(layout).await else { return };
     let client = rig.client(0).await;
     let mut streams = VecDeque::from([Stream::new(&client, 0, 5), Stream::new(&client, 1, 1)]);
     for stream in &streams {
@@ -140,18 +140,17 @@ async fn streams_come_scale_and_go_through_kills_without_loss_or_orphans() {
         let others: Vec<_> = REPLICAS.into_iter().filter(|it| *it != streams[0].replicas).collect();
         streams[0].replicas = others[random.below(others.len())];
         streams.push_back(Stream::new(&client, round, REPLICAS[random.below(REPLICAS.len())]));
-        let victims: BTreeSet<_> = (0..2).map(|_| random.below(NODES)).collect();
-        let (server, delay) = (round % 2, Duration::from_millis(random.below(60) as u64));
+        // The client loses its own server, and usually another.
+        let own = (0..NODES).find(|node| node_name(*node) == client.server_info().server_name);
+        let victims = BTreeSet::from([own.expect("the client's server"), random.below(NODES)]);
+        let delay = Duration::from_millis(random.below(60) as u64);
         let outage = Duration::from_millis(random.below(1500) as u64);
         eprintln!("round {round}: killing nodes {victims:?} after {delay:?}, for {outage:?}");
         let faults = async {
             sleep(delay).await;
             victims.iter().for_each(|node| rig.kill(*node));
-            sleep(delay).await;
-            rig.servers.kill(server);
             sleep(outage).await;
             victims.iter().for_each(|node| rig.run(*node));
-            rig.run_server(server);
         };
         let (scale, create) =
             (streams[0].configure(&client, "UPDATE"), streams[1].configure(&client, "CREATE"));

@@ -1,23 +1,34 @@
-//! The unchanged `nats` command line tool, on configured streams and through a leaf.
+//! The unchanged `nats` command line tool, on configured streams and on `jetwake serve`.
 
 use std::process::Command;
 
 use serde_json::{Value, json};
 
 use super::bed::{Bed, Plan, Release, nats_tool};
-use super::leaf::Rig;
+use super::clients::serve_orders_and_bills;
 use super::nodes::Nodes;
+use super::rig::{Layout, Rig};
 use crate::support::{Run, assert_contains, tempdir};
 
 #[tokio::test]
 async fn the_nats_tool_publishes_to_configured_streams_and_shows_them() {
-    let Some(program) = nats_tool() else { return };
     let Some(bed) = Bed::start(&Plan::plain(Release::Newest)).await else { return };
-    let (_nodes, home) = (Nodes::start(&bed).await, tempdir());
+    let _nodes = Nodes::start(&bed).await;
+    publish_and_show(&bed.url(0));
+}
+
+#[tokio::test]
+async fn the_nats_tool_publishes_to_created_streams_and_shows_them() {
+    let Some((rig, _)) = serve_orders_and_bills().await else { return };
+    publish_and_show(&rig.url(0));
+}
+
+fn publish_and_show(url: &str) {
+    let (program, home) = (nats_tool().expect("Go was found before"), tempdir());
     let run = |words: &str| {
         let mut nats = Command::new(&program);
         nats.env("HOME", home.path()).env("XDG_CONFIG_HOME", home.path());
-        nats.args(["--server", &bed.url(0), "--user", "app", "--password", "app"]);
+        nats.args(["--server", url, "--user", "app", "--password", "app"]);
         nats.args(words.split(' ')).run()
     };
     let prints = |words: &str, parts: &[&str]| {
@@ -48,9 +59,9 @@ async fn the_nats_tool_publishes_to_configured_streams_and_shows_them() {
 }
 
 #[tokio::test]
-async fn a_trace_shows_the_stream_behind_a_leaf_and_stores_only_when_it_delivers() {
+async fn a_trace_shows_the_stream_and_stores_only_when_it_delivers() {
     let Some(program) = nats_tool() else { return };
-    let Some(rig) = Rig::start(1).await else { return };
+    let Some(rig) = Rig::start(Layout::jetwake(1)).await else { return };
     rig.create(&rig.client(0).await, json!({"name": "TRACED", "subjects": ["t.*"]})).await;
     let home = tempdir();
     let run = async |words: &str| {

@@ -1,6 +1,7 @@
-//! Unchanged NATS clients, async-nats and nats.go, on configured streams.
+//! Unchanged NATS clients, async-nats and nats.go, on configured streams and on `jetwake serve`.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -14,8 +15,9 @@ use jetwake::random::Random;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use super::bed::{Bed, Plan, Release, api, build, publish};
+use super::bed::{Bed, Plan, Release, api, build, orders, publish};
 use super::nodes::{APP, Nodes};
+use super::rig::{Layout, Rig};
 use crate::support::{PATIENCE, Run, assert_contains, eventually, noise, within};
 
 fn message(payload: &str) -> PublishMessage {
@@ -78,6 +80,25 @@ async fn clients_publish_to_configured_streams_and_query_them(release: Release) 
     publishes(&js).await;
     queries(&js).await;
     refusals(&client).await;
+}
+
+/// Three servers of `jetwake serve` with the streams and the login of [`Nodes`], and a client.
+pub(crate) async fn serve_orders_and_bills() -> Option<(Rig, Client)> {
+    let rig = Rig::spawn(Layout::jetwake(3).with("authorization { user: app, password: app }"))?;
+    let client = rig.login(0, "app").await;
+    let bills = json!({"name": "BILLS", "subjects": ["bills", "dues.*"], "num_replicas": 3});
+    for config in [orders(), bills] {
+        rig.create(&client, config).await;
+    }
+    Some((rig, client))
+}
+
+#[tokio::test]
+async fn clients_publish_to_created_streams_and_query_them() {
+    let Some((_rig, client)) = serve_orders_and_bills().await else { return };
+    let js = jetstream::new(client);
+    publishes(&js).await;
+    queries(&js).await;
 }
 
 async fn publishes(js: &Context) {
@@ -163,13 +184,24 @@ async fn refusals(client: &Client) {
     assert_eq!(publish(client, "bills", largest).await.expect("an ack")["seq"], 3);
 }
 
-/// See `tests/interop/publisher/main.go`.
 #[tokio::test]
 async fn the_go_client_publishes_to_configured_streams() {
     let Some(bed) = Bed::start(&Plan::plain(Release::Newest)).await else { return };
-    let mut publisher = Command::new(build("publisher", "go.mod", ".", "publisher"));
+    let publisher = build("publisher", "go.mod", ".", "publisher");
     let _nodes = Nodes::start(&bed).await;
-    publisher.args([&bed.url(0), "app", "app", "ORDERS", "orders.go"]);
+    go_client_publishes(&publisher, &bed.url(0));
+}
+
+#[tokio::test]
+async fn the_go_client_publishes_to_a_created_stream() {
+    let Some((rig, _)) = serve_orders_and_bills().await else { return };
+    go_client_publishes(&build("publisher", "go.mod", ".", "publisher"), &rig.url(0));
+}
+
+/// See `tests/interop/publisher/main.go`.
+fn go_client_publishes(program: &Path, url: &str) {
+    let mut publisher = Command::new(program);
+    publisher.args([url, "app", "app", "ORDERS", "orders.go"]);
     let report: Value = serde_json::from_str(&publisher.run().succeeds()).expect("JSON");
     let ack = |duplicate| json!({"stream": "ORDERS", "seq": 1, "duplicate": duplicate});
     assert_eq!((&report["first"], &report["again"]), (&ack(false), &ack(true)));

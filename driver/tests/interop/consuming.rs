@@ -15,14 +15,14 @@ use serde_json::json;
 use tokio::io::AsyncReadExt;
 
 use super::bed::{api, granted};
-use super::leaf::{Layout, Rig};
+use super::rig::{Layout, Rig};
 use crate::support::{PATIENCE, ensure, env_number, eventually, json_lines, node_name};
 
-/// Three nodes with the stream `S`, which has so many messages of so many bytes on `s.0` and `s.1`.
+/// Three servers with the stream `S`, which has so many messages of so many bytes on `s.0` and `s.1`.
 async fn filled(messages: u64, bytes: usize) -> Option<(Rig, Client, Stream)> {
     // The meta group's log would otherwise grow in memory with each consumer.
-    let layout = Layout::of(3).flags(&["--limit", "log_before_snapshot=256KiB"]);
-    let rig = Rig::start_with(layout).await?;
+    let layout = Layout { flags: &["--limit", "log_before_snapshot=256KiB"], ..Layout::jetwake(3) };
+    let rig = Rig::start(layout).await?;
     let client = rig.client(0).await;
     rig.create(&client, json!({ "name": "S", "subjects": ["s.>"], "num_replicas": 3 })).await;
     let context = context(&client);
@@ -171,7 +171,7 @@ async fn dropped_ordered_consumers_leave_nothing_behind() {
 
 #[tokio::test]
 async fn key_value_buckets_and_object_stores_work() {
-    let Some(rig) = Rig::start(3).await else { return };
+    let Some(rig) = Rig::start(Layout::jetwake(3)).await else { return };
     let context = context(&rig.client(0).await);
     let config =
         kv::Config { bucket: "B".into(), history: 5, num_replicas: 3, ..Default::default() };

@@ -6,8 +6,8 @@ use async_nats::jetstream::{self, kv};
 use futures_util::StreamExt;
 use serde_json::{Value, json};
 
-use super::leaf::Rig;
 use super::raw::{Raw, Received, header};
+use super::rig::{Layout, Rig};
 use crate::support::{PATIENCE, ensure, eventually};
 
 /// Each case is a consumer's configuration and a script. The stream starts with six messages on
@@ -110,9 +110,10 @@ fn describe(message: &Received) -> String {
     let header = header.split("Nats-Pin-Id: ").next().unwrap_or_default();
     let body = match serde_json::from_slice(&message.payload) {
         Ok(Value::Object(mut json)) => {
-            for field in ["id", "timestamp", "pinned_id", "ts", "created", "config", "cluster"] {
+            for field in ["id", "timestamp", "pinned_id", "ts", "created", "config"] {
                 json.entry(field).and_modify(|value| *value = Value::Null);
             }
+            // Unlike nats-server, jetwake names the leader also without a cluster.
             json.remove("cluster");
             for field in ["delivered", "ack_floor"] {
                 let pair = json.get_mut(field).and_then(Value::as_object_mut);
@@ -180,9 +181,9 @@ fn transcript(address: &str) -> Vec<String> {
     lines
 }
 
-/// A server with a jetwake leaf, and one with JetStream.
+/// A server of `jetwake serve`, and a nats-server.
 async fn both() -> Option<(Rig, Rig)> {
-    Some((Rig::start(1).await?, Rig::jetstream().await?))
+    Some((Rig::start(Layout::jetwake(1)).await?, Rig::start(Layout::nats(1)).await?))
 }
 
 /// Lets keys expire by their own TTL, by a purge's, and by the bucket's. Returns each key's changes.
@@ -223,17 +224,17 @@ async fn expiries(rig: &Rig) -> Vec<String> {
 
 #[tokio::test]
 async fn keys_expire_and_leave_the_same_markers_as_in_nats_server() {
-    let Some((leaf, real)) = both().await else { return };
-    let (found, expected) = tokio::join!(expiries(&leaf), expiries(&real));
+    let Some((ours, real)) = both().await else { return };
+    let (found, expected) = tokio::join!(expiries(&ours), expiries(&real));
     assert_eq!(found, expected);
     assert!(found.contains(&r#"aged Purge b"""#.into()), "{found:?}");
 }
 
 #[tokio::test]
 async fn clients_receive_the_same_messages_as_from_nats_server() {
-    let Some((leaf, real)) = both().await else { return };
+    let Some((ours, real)) = both().await else { return };
     let [found, expected] = std::thread::scope(|scope| {
-        let addresses = [&leaf, &real].map(|rig| rig.server_address(0));
+        let addresses = [&ours, &real].map(|rig| rig.address(0));
         let threads = addresses.map(|address| scope.spawn(move || transcript(&address)));
         threads.map(|thread| thread.join().expect("every expected message arrives"))
     });

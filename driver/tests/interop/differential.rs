@@ -23,7 +23,9 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::bed::{self, PATIENCE, api, nats_tool};
-use super::leaf::{Layout, Rig, eventually};
+use super::listener::System;
+use super::rig::{Layout, Rig};
+use crate::support::eventually;
 
 /// Fields whose values are times or ids. Only their presence is compared, and whether a time is zero.
 const VOLATILE: [&str; 13] = [
@@ -42,19 +44,17 @@ const VOLATILE: [&str; 13] = [
     "Nats-Time-Stamp",
 ];
 
-/// Three JetStream servers, and three jetwake nodes behind a plain server.
-pub(crate) struct Pair {
+/// Three nats-servers with JetStream, and three servers of `jetwake serve`.
+struct Pair {
     /// The real side, and then ours.
-    pub(crate) rigs: [Rig; 2],
-    pub(crate) clients: [Client; 2],
+    rigs: [Rig; 2],
+    clients: [Client; 2],
 }
 
 impl Pair {
     /// Starts both sides, and waits until they can place three replicas. `None` if Go is missing.
-    pub(crate) async fn start() -> Option<Self> {
-        let config = "jetstream { store_dir: STORE }".into();
-        let real = Rig::spawn(Layout { servers: 3, config, ..Layout::of(0) })?;
-        let ours = Rig::spawn(Layout::of(3))?;
+    async fn start() -> Option<Self> {
+        let (real, ours) = (Rig::spawn(Layout::nats(3))?, Rig::spawn(Layout::jetwake(3))?);
         let clients = [real.client(0).await, ours.client(0).await];
         for client in &clients {
             let probe = json!({"name": "PROBE", "num_replicas": 3});
@@ -72,9 +72,9 @@ impl Pair {
     /// in that field. It runs on jetwake only once.
     async fn differences(
         &self,
-        scenario: impl AsyncFn(&Client, &str) -> Transcript,
+        scenario: impl AsyncFn(&Client, &Rig) -> Transcript,
     ) -> Vec<String> {
-        let run = async |side: usize| scenario(&self.clients[side], &self.rigs[side].url(0)).await;
+        let run = async |side: usize| scenario(&self.clients[side], &self.rigs[side]).await;
         let (real, ours) = tokio::join!(run(0), run(1));
         let mut found = unexpected(&real, &ours);
         for _ in 0..3 {
@@ -129,12 +129,11 @@ fn unexpected(real: &Transcript, ours: &Transcript) -> BTreeMap<String, String> 
     all
 }
 
-async fn run_script(client: &Client, name: &str, script: &str) -> Transcript {
+async fn run_script(client: &Client, system: System, name: &str, script: &str) -> Transcript {
     let subjects = "$JS.EVENT.ADVISORY.*.*.WATCHED";
     let of_streams = client.subscribe(subjects).await.expect("a subscription");
     let of_consumers = client.subscribe(format!("{subjects}.*")).await.expect("another");
     let mut advisories = [of_streams, of_consumers];
-    let is_real = client.server_info().jetstream;
     let mut transcript = Vec::new();
     for (number, line) in (1..).zip(script.lines()) {
         let request = line.split_once(" ~ ").map_or(line, |(request, _)| request);
@@ -163,11 +162,11 @@ async fn run_script(client: &Client, name: &str, script: &str) -> Transcript {
                 .await;
                 continue;
             }
-            _ => match ask(client, request).await {
+            _ => match ask(client, system, request).await {
                 // A JetStream cluster can respond before its subscriptions reach every server.
-                response if is_real && response == "no responders" => {
+                response if system == System::Nats && response == "no responders" => {
                     tokio::time::sleep(Duration::from_secs(1)).await;
-                    ask(client, request).await
+                    ask(client, system, request).await
                 }
                 response => response,
             },
@@ -178,7 +177,7 @@ async fn run_script(client: &Client, name: &str, script: &str) -> Transcript {
 }
 
 /// Sends one line's request, and returns the normalized response.
-async fn ask(client: &Client, line: &str) -> Value {
+async fn ask(client: &Client, system: System, line: &str) -> Value {
     let (subject, mut rest) = line.split_once(' ').unwrap_or((line, ""));
     let prefix = if subject.starts_with(char::is_uppercase) { "$JS.API." } else { "" };
     let mut headers = HeaderMap::new();
@@ -194,8 +193,7 @@ async fn ask(client: &Client, line: &str) -> Value {
     match client.send_request(format!("{prefix}{subject}"), request).await {
         Ok(response) => normalized(content(&response)),
         Err(error) if error.kind() == RequestErrorKind::NoResponders => json!("no responders"),
-        Err(error) if client.server_info().jetstream => panic!("JetStream: {line}: {error}"),
-        Err(error) => panic!("jetwake: {line}: {error}"),
+        Err(error) => panic!("{system:?}: {line}: {error}"),
     }
 }
 
@@ -264,7 +262,8 @@ fn normalized(mut value: Value) -> Value {
                     "replicas" => json!(count(field)),
                     "cluster" if field.is_object() => {
                         let named = |name: &str| field[name].is_string();
-                        json!([named("name"), named("leader"), count(&field["replicas"])])
+                        let accounts = [&field["system_account"], &field["traffic_account"]];
+                        json!([named("name"), named("leader"), count(&field["replicas"]), accounts])
                     }
                     key if VOLATILE.contains(&key) => json!(true),
                     _ => normalized(field.take()),
@@ -310,7 +309,9 @@ async fn responses_match_those_of_jetstream() {
         let name = path.file_name().expect("a file").to_string_lossy();
         if name.starts_with(&only) {
             let script = std::fs::read_to_string(&path).expect("a text file");
-            let run = async |client: &Client, _: &str| run_script(client, &name, &script).await;
+            let run = async |client: &Client, rig: &Rig| {
+                run_script(client, rig.layout.system, &name, &script).await
+            };
             failures.extend(pair.differences(run).await);
         }
     }
@@ -344,14 +345,18 @@ async fn client_libraries_and_the_nats_tool_see_the_same_on_both() {
         "stream cluster step-down T",
         "stream rm T --force",
     ];
-    let scenario = async |client: &Client, url: &str| {
+    let scenario = async |client: &Client, rig: &Rig| {
+        let (url, system) = (&*rig.url(0), rig.layout.system);
         let run = async |program: &Path, arguments: &[&str]| {
             let output = run_for_json(program, arguments).await;
-            assert!(output.is_ok() || client.server_info().jetstream, "{arguments:?}: {output:?}");
+            assert!(output.is_ok() || system == System::Nats, "{arguments:?}: {output:?}");
             normalized(output.unwrap_or_else(Value::from))
         };
         let mut transcript = vec![("nats.go".into(), run(&manager, &[url]).await)];
-        transcript.push(("async-nats".into(), manage_with_async_nats(client.clone()).await.into()));
+        transcript.push((
+            "async-nats".into(),
+            manage_with_async_nats(client.clone(), system).await.into(),
+        ));
         for command in commands {
             let arguments: Vec<_> =
                 ["--server", url].into_iter().chain(command.split(' ')).collect();
@@ -378,16 +383,15 @@ async fn run_for_json(program: &Path, arguments: &[&str]) -> Result<Value, Strin
 }
 
 /// Manages a stream and a consumer through async-nats's types, and returns what it saw.
-async fn manage_with_async_nats(client: Client) -> Vec<String> {
+async fn manage_with_async_nats(client: Client, system: System) -> Vec<String> {
     use async_nats::jetstream::{self, consumer::pull, stream};
     use futures_util::TryStreamExt;
-    let is_real = client.server_info().jetstream;
     let js = jetstream::new(client);
     let (name, subjects) = ("R".into(), vec!["r.>".into()]);
     let mut config = stream::Config { name, subjects, num_replicas: 3, ..Default::default() };
     let mut stream = js.get_or_create_stream(&config).await.expect("a stream");
     let ack = js.publish("r.a", "one".into()).await.expect("sent").await;
-    assert!(ack.is_ok() || is_real, "a publish directly after the create: {ack:?}");
+    assert!(ack.is_ok() || system == System::Nats, "a publish directly after the create: {ack:?}");
     config.max_messages = 10;
     let updated = js.update_stream(&config).await.expect("an update").config.max_messages;
     let durable = pull::Config { durable_name: Some("C".into()), ..Default::default() };

@@ -1,27 +1,22 @@
-//! Mirrors and sources between jetwake and a real JetStream, as in `docs/node-migration.md`.
+//! Mirrors and sources between a real JetStream and its leaf, `jetwake serve`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_nats::jetstream::{self, Context, kv, stream};
-use async_nats::{Client, ConnectOptions, HeaderMap};
+use async_nats::{Client, HeaderMap};
 use serde_json::{Value, json};
 
 use super::bed::nats_tool;
-use super::leaf::{Layout, Rig};
+use super::rig::{Layout, Rig};
 use crate::support::{Run, assert_contains, ensure, eventually, tempdir};
 
-const PAGE: &str = include_str!("../../../docs/node-migration.md");
-
-/// The page's code blocks in one language.
-fn blocks(language: &str) -> impl Iterator<Item = &'static str> {
-    PAGE.split("```").skip(1).step_by(2).filter_map(move |block| block.strip_prefix(language))
-}
-
-/// A JetStream in the domain `hub`, and three nodes in the domain `edge`.
-fn two_domains() -> Option<Rig> {
-    let config = "jetstream { store_dir: STORE, domain: hub }".into();
-    Rig::spawn(Layout { config, ..Layout::of(3) }.flags(&["--domain", "edge"]))
+/// A nats-server in the domain `hub`, and its leaf, three servers of jetwake in the domain `edge`.
+fn two_domains() -> Option<(Rig, Rig)> {
+    let layout = Layout { jetstream: Some("domain: hub"), leafnodes: Some(""), ..Layout::nats(1) };
+    let hub = Rig::spawn(layout)?;
+    let leaf = Rig::spawn(Layout::jetwake(3).leaf_of(&hub, ""))?;
+    Some((hub, leaf))
 }
 
 async fn create(js: &Context, config: Value) {
@@ -66,9 +61,9 @@ async fn publish(client: &Client, subject: &str, number: u64, payload: &str) -> 
 }
 
 #[tokio::test]
-async fn the_documented_commands_move_a_live_stream_in_and_out() {
-    let Some(rig) = two_domains() else { return };
-    let client = rig.client(0).await;
+async fn the_nats_tool_moves_a_live_stream_in_and_out() {
+    let Some((real, _ours)) = two_domains() else { return };
+    let client = real.client(0).await;
     let [hub, edge] = ["hub", "edge"].map(|name| jetstream::with_domain(client.clone(), name));
     create(&edge, json!({ "name": "READY", "num_replicas": 3 })).await;
     create(&hub, json!({ "name": "ORDERS", "subjects": ["orders.>"] })).await;
@@ -85,10 +80,10 @@ async fn the_documented_commands_move_a_live_stream_in_and_out() {
         nats kv add CONFIG --history 5
         nats kv put CONFIG key value
         {}",
-        blocks("sh\n").collect::<String>()
+        include_str!("migration/cut_over.sh")
     );
     let mut shell = std::process::Command::new("bash");
-    shell.args(["-exc", &script]).env("NATS_URL", rig.url(0));
+    shell.args(["-exc", &script]).env("NATS_URL", real.url(0));
     shell.current_dir(home.path()).env("HOME", home.path()).env("XDG_CONFIG_HOME", home.path());
     let done = AtomicBool::new(false);
     let commands = async {
@@ -131,8 +126,8 @@ async fn the_documented_commands_move_a_live_stream_in_and_out() {
 
 #[tokio::test]
 async fn mirrors_and_sources_in_both_directions_survive_kills() {
-    let Some(mut rig) = two_domains() else { return };
-    let client = rig.client(0).await;
+    let Some((real, mut ours)) = two_domains() else { return };
+    let client = real.client(0).await;
     let sides = ["hub", "edge"].map(|name| (name, jetstream::with_domain(client.clone(), name)));
     for ((name, js), replicas) in sides.iter().zip([1, 3]) {
         let subjects = [format!("{name}.>")];
@@ -149,13 +144,13 @@ async fn mirrors_and_sources_in_both_directions_survive_kills() {
         create(js, json!({ "name": "S", "sources": [origin], "num_replicas": replicas })).await;
     }
     for node in 0..3 {
-        rig.kill(node);
+        ours.kill(node);
         for (name, _) in &sides {
             publish(&client, &format!("{name}.a"), 4 + 2 * node as u64, "late").await;
             publish(&client, &format!("{name}.b"), 5 + 2 * node as u64, "late").await;
         }
         await_info(&sides[1].1, "M", |info| info["state"]["last_seq"] == 5 + 2 * node).await;
-        rig.run(node);
+        ours.run(node);
     }
     for ((_, js), (_, other)) in sides.iter().zip(sides.iter().rev()) {
         await_info(js, "M", |info| info["state"]["last_seq"] == 9).await;
@@ -175,8 +170,8 @@ async fn mirrors_and_sources_in_both_directions_survive_kills() {
 
 #[tokio::test]
 async fn work_queues_are_drained_by_durable_sourcing_in_both_directions() {
-    let Some(mut rig) = two_domains() else { return };
-    let client = rig.client(0).await;
+    let Some((real, mut ours)) = two_domains() else { return };
+    let client = real.client(0).await;
     let sides = ["hub", "edge"].map(|name| (name, jetstream::with_domain(client.clone(), name)));
     for ((name, js), replicas) in sides.iter().zip([1, 3]) {
         for stream in ["AUTO", "NAMED"] {
@@ -211,8 +206,8 @@ async fn work_queues_are_drained_by_durable_sourcing_in_both_directions() {
             }
         }
         if round == 1 {
-            (0..3).for_each(|node| rig.kill(node));
-            (0..3).for_each(|node| rig.run(node));
+            (0..3).for_each(|node| ours.kill(node));
+            ours.run_all();
         }
     }
     for ((_, js), (_, other)) in sides.iter().zip(sides.iter().rev()) {
@@ -223,8 +218,8 @@ async fn work_queues_are_drained_by_durable_sourcing_in_both_directions() {
 
 #[tokio::test]
 async fn a_bucket_is_mirrored_from_another_domain() {
-    let Some(rig) = two_domains() else { return };
-    let client = rig.client(0).await;
+    let Some((real, _ours)) = two_domains() else { return };
+    let client = real.client(0).await;
     let [hub, edge] = ["hub", "edge"].map(|name| jetstream::with_domain(client.clone(), name));
     let config = kv::Config { bucket: "B".into(), ..Default::default() };
     let bucket = hub.create_key_value(config).await.expect("a bucket");
@@ -249,17 +244,23 @@ async fn a_bucket_is_mirrored_from_another_domain() {
 
 #[tokio::test]
 async fn a_stream_of_another_account_is_mirrored_with_flow_control() {
-    let accounts =
-        blocks("text\n").find(|block| block.starts_with("accounts")).expect("the example");
-    let config = format!("jetstream {{ store_dir: STORE }}\n{accounts}");
-    let layout = Layout { config, url_prefix: "nats://new:new@".into(), ..Layout::of(1) };
-    let Some(rig) = Rig::spawn(layout) else { return };
-    let connect = async |user: &str| {
-        let options = ConnectOptions::with_user_and_password(user.into(), user.into());
-        options.connect(rig.url(0)).await.expect("a connection")
-    };
-    let client = connect("old").await;
-    let (old, new) = (jetstream::new(client.clone()), jetstream::new(connect("new").await));
+    let accounts = "accounts {
+        OLD { jetstream: enabled, users: [{ user: old, password: old }], exports: [
+            { service: '$JS.API.CONSUMER.>', response_type: stream }
+            { service: '$JS.FC.>' }
+            { stream: 'deliver.new.>' }
+        ] }
+        NEW { users: [{ user: new, password: new }], imports: [
+            { service: { account: OLD, subject: '$JS.API.CONSUMER.>' }, to: 'JS.old.API.CONSUMER.>' }
+            { service: { account: OLD, subject: '$JS.FC.>' } }
+            { stream: { account: OLD, subject: 'deliver.new.>' } }
+        ] }
+    }";
+    let layout = Layout { leafnodes: Some(""), ..Layout::nats(1) };
+    let Some(real) = Rig::spawn(layout.with(accounts)) else { return };
+    let Some(ours) = Rig::spawn(Layout::jetwake(1).leaf_of(&real, "new:new@")) else { return };
+    let client = real.login(0, "old").await;
+    let (old, new) = (jetstream::new(client.clone()), jetstream::new(ours.client(0).await));
     create(&old, json!({ "name": "O", "subjects": ["o.>"] })).await;
     // Three times the origin's first flow control window.
     for number in 1..=60 {

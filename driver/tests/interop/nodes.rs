@@ -1,12 +1,11 @@
 //! Three nodes with configured streams, which reach their peers and clients through a [`Bed`].
-
-use std::process::Command;
+//! The example `server` runs them.
 
 use async_nats::Client;
-use serde_json::json;
 
-use super::bed::{Bed, api};
-use crate::support::{Processes, Run, deref_to_processes, eventually, jetwake, node_name};
+use super::bed::Bed;
+use super::embedded::server;
+use crate::support::{Processes, Run, deref_to_processes, node_name};
 
 const SETTINGS: &str = r#"listen = "127.0.0.1:0"
 insecure_plaintext = true
@@ -58,15 +57,9 @@ impl Nodes {
         Self { nodes }
     }
 
-    fn command(&self, node: usize) -> Command {
-        let mut command = jetwake(&["node", "--config"]);
-        command.arg(self.file(node, "toml"));
-        command
-    }
-
     pub(crate) fn run(&mut self, node: usize) {
-        let mut command = self.command(node);
-        self.launch(node, command.arg("--until-stdin-closes")).listening();
+        let mut command = server(&self.file(node, "toml"));
+        self.launch(node, &mut command).listening();
     }
 
     pub(crate) fn run_all(mut self) -> Self {
@@ -77,23 +70,6 @@ impl Nodes {
     /// Checks that a node does not start, for this reason. Returns its error output.
     #[track_caller]
     pub(crate) fn refuse_to_start(&self, reason: &str) -> String {
-        self.command(0).run().fails(1, reason)
-    }
-}
-
-impl Processes {
-    /// Waits until the API names a running node as the leader of a stream, and returns it.
-    pub(crate) async fn leader(&self, client: &Client, stream: &str) -> usize {
-        self.leader_in(client, &format!("STREAM.INFO.{stream}")).await
-    }
-
-    /// The same, for the subject of any info request.
-    pub(crate) async fn leader_in(&self, client: &Client, subject: &str) -> usize {
-        eventually(&format!("a leader in {subject}"), async || {
-            let info = api(client, subject, &json!({})).await?;
-            let leads = |node: &usize| info["cluster"]["leader"] == node_name(*node);
-            self.running().into_iter().find(leads).ok_or(info)
-        })
-        .await
+        server(&self.file(0, "toml")).run().fails(1, reason)
     }
 }

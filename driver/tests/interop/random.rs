@@ -1,4 +1,4 @@
-//! Runs random scripts on a real JetStream server and on a jetwake node, and shrinks those whose
+//! Runs random scripts on a real JetStream server and on `jetwake serve`, and shrinks those whose
 //! outcomes differ. `docs/differential.md` describes the scripts and the intended differences.
 //!
 //! The scripts of a batch share the two systems and their restarts, and nothing else: each has its
@@ -22,7 +22,8 @@ use serde_json::json;
 use self::run::{Difference, Run};
 use self::script::Script;
 use super::bed::{PATIENCE, api};
-use super::leaf::{Layout, Rig, eventually};
+use super::rig::{Layout, Rig};
+use crate::support::eventually;
 
 /// The seeds that run unless `JETWAKE_DIFFERENTIAL_SEEDS` names others.
 const SEEDS: std::ops::Range<u64> = 0..16;
@@ -31,7 +32,7 @@ const BATCH: usize = 50;
 /// How long a step of a shrinking candidate may take to come to rest.
 const SHRINKING_PATIENCE: Duration = Duration::from_secs(4);
 
-/// A standalone JetStream server, and jetwake nodes behind a plain server.
+/// A standalone JetStream server, and one to three servers of `jetwake serve`.
 struct Systems {
     real: Rig,
     ours: Rig,
@@ -40,28 +41,20 @@ struct Systems {
 impl Systems {
     /// Returns `None` if Go is missing.
     fn start(nodes: usize) -> Option<Self> {
-        let config = "jetstream { store_dir: STORE }".into();
-        let real = Rig::spawn(Layout { config, ..Layout::of(0) })?;
-        // An election during a step would refuse its request, and a busy machine can cause one.
-        let calm = [
-            "--timer",
-            "election_min=3s",
-            "--timer",
-            "election_max=5s",
-            "--timer",
-            "lost_quorum=20s",
-        ];
-        let layout = Layout::of(nodes).flags(if nodes > 1 { &calm } else { &[] });
-        Some(Self { real, ours: Rig::spawn(layout)? })
+        let mut layout = Layout::jetwake(nodes);
+        if nodes > 1 {
+            // An election during a step would refuse its request, and a busy machine can cause one.
+            layout.timers.extend(["election_min=3s", "election_max=5s", "lost_quorum=20s"]);
+        }
+        Some(Self { real: Rig::spawn(Layout::nats(1))?, ours: Rig::spawn(layout)? })
     }
 
     /// Both stop gracefully, because a killed nats-server loses its consumers' latest state.
     fn restart(&mut self) {
-        self.real.stop_server(0);
-        let nodes = 0..self.ours.layout.nodes;
-        nodes.clone().for_each(|node| self.ours.stop(node));
-        self.real.run_server(0);
-        nodes.for_each(|node| self.ours.run(node));
+        for rig in [&mut self.real, &mut self.ours] {
+            (0..rig.layout.servers).for_each(|server| rig.stop(server));
+            rig.run_all();
+        }
     }
 
     async fn clients(&self) -> [async_nats::Client; 2] {

@@ -3,8 +3,8 @@
 
 use serde_json::{Value, json};
 
-use super::leaf::Rig;
 use super::raw::{Raw, Received, header};
+use super::rig::{Layout, Rig};
 use crate::support::wait_for;
 
 /// A client that records every response.
@@ -257,9 +257,9 @@ fn transcript(rig: &Rig) -> Vec<String> {
 
 #[tokio::test]
 async fn gets_buckets_and_retention_match_jetstream() {
-    let Some(real) = Rig::jetstream().await else { return };
-    let Some(leaf) = Rig::start(1).await else { return };
-    let (expected, found) = (transcript(&real), transcript(&leaf));
+    let Some(real) = Rig::start(Layout::nats(1)).await else { return };
+    let Some(ours) = Rig::start(Layout::jetwake(1)).await else { return };
+    let (expected, found) = (transcript(&real), transcript(&ours));
     let only = |one: &[String], other: &[String]| -> Vec<String> {
         one.iter().filter(|line| !other.contains(line)).cloned().collect()
     };

@@ -1,5 +1,5 @@
-//! Nodes that serve NATS clients under load, odd input and lost connections, as clients of the
-//! server and as its leaves.
+//! NATS clients with load, odd input and lost connections, on `jetwake serve` and on embedded nodes
+//! with `nats_clients`.
 
 use std::collections::BTreeMap;
 
@@ -9,39 +9,76 @@ use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use super::bed::{granted, publish, store};
-use super::leaf::{Layout, Rig};
-use super::raw::{Raw, header};
-use crate::support::{connect_to_node, env_number, eventually, memory, noise};
+use super::bed::{api, create, granted, publish, store};
+use super::embedded::Embedded;
+use super::raw::header;
+use super::rig::{Layout, Rig};
+use crate::support::{Processes, connect_to_node, ensure, env_number, eventually, memory, noise};
 
-test_cases!(bytes_and_order_are_kept: leaf = true, clients = false);
-test_cases!(bursts_are_stored_and_floods_are_answered: leaf = true, clients = false);
-test_cases!(a_leader_without_its_server_hands_over: leaf = true, clients = false);
-test_cases!(nodes_wait_for_their_server_and_follow_its_cluster: leaf = true, clients = false);
+test_cases!(bytes_and_order_are_kept: serve = super::Steady::served(), embedded = super::Steady::embedded());
+test_cases!(bursts_are_stored_and_floods_are_answered: serve = super::Steady::served(), embedded = super::Steady::embedded());
 
-/// A rig whose nodes have the stream S, and in which nothing runs yet.
-fn stopped(leaf: bool, servers: usize) -> Option<Rig> {
-    let mut rig = Rig::stopped(Layout { leaf, servers, ..Layout::of(3) })?;
-    let file = rig.path("stream.json");
-    let stream =
-        json!({"name": "S", "subjects": ["s.>", "t.*"], "allow_atomic": true, "num_replicas": 3});
-    std::fs::write(&file, stream.to_string()).expect("a writable directory");
-    rig.layout.flags = vec!["--stream".into(), file.display().to_string()];
-    Some(rig)
+fn stream() -> Value {
+    json!({"name": "S", "subjects": ["s.>", "t.*"], "allow_atomic": true, "num_replicas": 3})
 }
 
-/// Starts a rig whose leader keeps its place under load, and stores a first message.
-async fn steady(leaf: bool) -> Option<(Rig, Raw)> {
-    let mut rig = stopped(leaf, 1)?;
-    rig.run_server(0);
-    // Only the first node ever starts an election.
-    rig.run_with_timers(0, &["lost_quorum=20m"]);
-    for node in 1..3 {
-        rig.run_with_timers(node, &["lost_quorum=20m", "election_min=10m", "election_max=11m"]);
+/// The settings of a node that has the same stream, and serves the clients of these servers.
+fn settings(servers: &[String]) -> String {
+    format!(
+        "stream = [{{ name = 'S', subjects = ['s.>', 't.*'], allow_atomic = true }}]\n\
+         nats_clients = {{ servers = {servers:?} }}"
+    )
+}
+
+/// Three nodes with the stream, whose leader keeps its place under load.
+struct Steady {
+    /// The servers to which clients connect.
+    rig: Rig,
+    /// The nodes, unless they are those servers.
+    embedded: Option<Embedded>,
+}
+
+impl Steady {
+    /// Only the first node ever starts an election.
+    fn timers(node: usize) -> Vec<&'static str> {
+        let election = match node {
+            0 => ["election_min=500ms", "election_max=1s"],
+            _ => ["election_min=10m", "election_max=11m"],
+        };
+        [&election[..], &["heartbeat=100ms", "lost_quorum=20m", "catchup_retry=400ms"]].concat()
     }
-    store(&rig.client(0).await, "s.a", "x").await;
-    let client = rig.raw();
-    Some((rig, client))
+
+    async fn served() -> Option<Self> {
+        let mut rig = Rig::stopped(Layout::jetwake(3))?;
+        for node in 0..3 {
+            rig.layout.timers = Self::timers(node);
+            rig.run(node);
+        }
+        let client = rig.client(0).await;
+        create(&client, &stream()).await;
+        store(&client, "s.a", "x").await;
+        Some(Self { rig, embedded: None })
+    }
+
+    async fn embedded() -> Option<Self> {
+        let (rig, mut nodes) = (Rig::spawn(Layout::plain(1))?, Embedded::stopped(3));
+        for node in 0..3 {
+            nodes.run_with_timers(node, &settings(&[rig.url(0)]), &Self::timers(node));
+        }
+        store(&rig.client(0).await, "s.a", "x").await;
+        Some(Self { rig, embedded: Some(nodes) })
+    }
+
+    fn nodes(&self) -> &Processes {
+        self.embedded.as_deref().unwrap_or(&self.rig)
+    }
+
+    /// The address at which the stream's leader accepts native clients.
+    async fn leader_address(&self) -> String {
+        let leader = self.nodes().leader(&self.rig.client(0).await, "S").await;
+        let embedded = self.embedded.as_ref().map(|nodes| nodes.address(leader));
+        embedded.unwrap_or_else(|| self.rig.route_address(leader))
+    }
 }
 
 fn sequences(answers: &[Value]) -> Vec<u64> {
@@ -52,8 +89,9 @@ fn is_consecutive(answers: &[Value]) -> bool {
     sequences(answers).windows(2).all(|pair| pair[0] + 1 == pair[1])
 }
 
-async fn bytes_and_order_are_kept(leaf: bool) {
-    let Some((rig, mut client)) = steady(leaf).await else { return };
+async fn bytes_and_order_are_kept(start: impl Future<Output = Option<Steady>>) {
+    let Some(steady) = start.await else { return };
+    let mut client = steady.rig.raw();
     let mut odd: [(&[u8], Vec<u8>); 10] = [
         (b"s.a", header("My Key: v")),
         (b"t.a", header("Größe: 1")),
@@ -69,7 +107,7 @@ async fn bytes_and_order_are_kept(leaf: bool) {
     odd.iter().for_each(|(subject, header)| client.request(subject, header, b"x"));
     let answers = client.answers();
     assert!(is_consecutive(&answers), "{answers:?}");
-    let leader = rig.address(rig.leader(&rig.client(0).await, "S").await);
+    let leader = steady.leader_address().await;
     let (mut reader, first) =
         (connect_to_node(&leader).await, Sequence::new(sequences(&answers)[0]));
     let (stored, _) =
@@ -91,9 +129,10 @@ async fn bytes_and_order_are_kept(leaf: bool) {
     }
 }
 
-async fn bursts_are_stored_and_floods_are_answered(leaf: bool) {
+async fn bursts_are_stored_and_floods_are_answered(start: impl Future<Output = Option<Steady>>) {
     const BURST: u64 = 12_000;
-    let Some((rig, mut client)) = steady(leaf).await else { return };
+    let Some(steady) = start.await else { return };
+    let mut client = steady.rig.raw();
     let first = sequences(&[client.ask(b"s.a", b"", b"")])[0];
     (0..BURST).for_each(|_| client.publish(b"s.a", b"", &[0; 32]));
     (0..BURST).for_each(|_| client.request(b"s.a", b"", &[0; 32]));
@@ -101,7 +140,7 @@ async fn bursts_are_stored_and_floods_are_answered(leaf: bool) {
     assert!(is_consecutive(&answers));
     assert_eq!(answers[0]["seq"], first + BURST + 1);
 
-    // The default pauses a leaf. A full test of memory is 1500, with an optimized program.
+    // The default pauses the input. A full test of memory is 1500, with an optimized program.
     let count = env_number("JETWAKE_FLOOD", 24);
     let payload = noise(&mut Random::new(1), 900_000);
     (0..count).for_each(|_| client.request(b"s.a", b"", &payload));
@@ -113,7 +152,7 @@ async fn bursts_are_stored_and_floods_are_answered(leaf: bool) {
     }
     println!("answers by error code: {outcomes:?}");
     for node in (0..3).filter(|_| cfg!(target_os = "linux")) {
-        let peak = memory(rig.process(node).child.id(), "VmHWM") >> 20;
+        let peak = memory(steady.nodes().process(node).child.id(), "VmHWM") >> 20;
         println!("peak of node {node}: {peak} MiB");
         assert!(peak < 400);
     }
@@ -121,11 +160,11 @@ async fn bursts_are_stored_and_floods_are_answered(leaf: bool) {
 
 #[tokio::test]
 async fn a_flood_causes_no_election_with_the_default_timers() {
-    let Some(mut rig) = stopped(true, 1) else { return };
-    let timers = ["election_min=4s", "election_max=9s", "heartbeat=1s", "lost_quorum=10s"];
-    rig.run_server(0);
-    (0..3).for_each(|node| rig.run_with_timers(node, &timers));
+    let Some(rig) = Rig::start(Layout { timers: Vec::new(), ..Layout::jetwake(3) }).await else {
+        return;
+    };
     let observer = rig.client(0).await;
+    create(&observer, &stream()).await;
     store(&observer, "s.a", "x").await;
     let leader = async || {
         let info = granted(&observer, "STREAM.INFO.S", &json!({})).await;
@@ -149,44 +188,44 @@ async fn relay(listener: TcpListener, to: String) {
     }
 }
 
-async fn a_leader_without_its_server_hands_over(leaf: bool) {
-    let Some(mut rig) = stopped(leaf, 1) else { return };
-    rig.run_server(0);
-    let server = if leaf { rig.leaf_address(0) } else { rig.server_address(0) };
-    let mut relays = Vec::new();
+#[tokio::test]
+async fn a_leader_without_its_server_hands_over() {
+    let Some(rig) = Rig::spawn(Layout::plain(1)) else { return };
+    let (mut nodes, mut relays) = (Embedded::stopped(3), Vec::new());
     for node in 0..3 {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let relayed = listener.local_addr().expect("an address").to_string();
-        relays.push(tokio::spawn(relay(listener, server.clone())));
-        let direct = rig.command(node);
-        let mut command = std::process::Command::new(direct.get_program());
-        command.args(direct.get_args().map(|it| it.to_string_lossy().replace(&server, &relayed)));
+        relays.push(tokio::spawn(relay(listener, rig.address(0))));
         // The relay must run while the node starts.
         let run = move || {
-            rig.launch(node, &mut command).listening();
-            rig
+            nodes.run(node, &settings(&[relayed]));
+            nodes
         };
-        rig = tokio::task::spawn_blocking(run).await.expect("the node starts");
+        nodes = tokio::task::spawn_blocking(run).await.expect("the node starts");
     }
     let client = rig.client(0).await;
     store(&client, "s.a", "x").await;
-    let leader = rig.leader(&client, "S").await;
+    let leader = nodes.leader(&client, "S").await;
     relays[leader].abort();
-    rig.logs(leader, "disconnected from the NATS server").await;
+    nodes.logs(leader, "disconnected from the NATS server").await;
     store(&client, "s.a", "x").await;
-    assert_ne!(rig.leader(&client, "S").await, leader);
-    let (status, health) = rig.http_get(leader, "/healthz");
+    assert_ne!(nodes.leader(&client, "S").await, leader);
+    let (status, health) = nodes.health(leader);
     assert!(status == 503 && health.contains("NATS server"), "{status}: {health}");
 }
 
-async fn nodes_wait_for_their_server_and_follow_its_cluster(leaf: bool) {
-    let Some(mut rig) = stopped(leaf, 3) else { return };
-    (0..3).for_each(|node| rig.run(node));
-    rig.logs(0, "waiting for NATS server").await;
-    (0..3).for_each(|server| rig.run_server(server));
+#[tokio::test]
+async fn nodes_wait_for_their_server_and_follow_its_cluster() {
+    let Some(mut rig) = Rig::stopped(Layout::plain(3)) else { return };
+    let mut nodes = Embedded::stopped(3);
+    for node in 0..3 {
+        nodes.run(node, &settings(&[0, 1, 2].map(|next| rig.url((node + next) % 3))));
+    }
+    nodes.logs(0, "waiting for NATS server").await;
+    rig.run_all();
     let mut last = 0;
     for down in 0..3 {
-        rig.servers.kill(down);
+        rig.kill(down);
         for server in (0..3).filter(|server| *server != down) {
             let client = rig.client(server).await;
             let sequence = store(&client, "s.a", "x").await;
@@ -194,18 +233,36 @@ async fn nodes_wait_for_their_server_and_follow_its_cluster(leaf: bool) {
             last = sequence;
             assert_eq!(granted(&client, "STREAM.INFO.S", &json!({})).await["config"]["name"], "S");
         }
-        rig.run_server(down);
+        rig.run(down);
     }
 }
 
 #[tokio::test]
-async fn leaves_in_a_domain_run_beside_a_real_jetstream_and_print_no_password() {
-    let config = "jetstream { store_dir: STORE }".into();
-    let leafnodes = "authorization { user: leaf, password: s3cret }".into();
-    let url_prefix = "nats://leaf:s3cret@".into();
-    let layout = Layout { config, leafnodes, url_prefix, ..Layout::of(1) };
-    let flags = ["--domain", "edge", "--log", "trace"];
-    let Some(rig) = Rig::spawn(layout.flags(&flags)) else { return };
+async fn subscriptions_that_the_server_has_refused_are_reported_and_repeated() {
+    const PROBLEM: &str = "raise max_subscriptions";
+    let Some(rig) = Rig::spawn(Layout::plain(1).with("max_subscriptions: 40")) else { return };
+    let mut nodes = Embedded::stopped(1);
+    nodes.run(0, &format!("jetstream = true\nnats_clients = {{ servers = ['{}'] }}", rig.url(0)));
+    let client = rig.client(0).await;
+    let subjects: Vec<_> = (0..40).map(|number| format!("many.{number}")).collect();
+    create(&client, &json!({"name": "MANY", "subjects": subjects})).await;
+    create(&client, &json!({"name": "LAST"})).await;
+    eventually(PROBLEM, async || {
+        let (status, body) = nodes.health(0);
+        ensure(status == 503 && body.contains(PROBLEM), body)
+    })
+    .await;
+    nodes.logs(0, PROBLEM).await;
+    api(&client, "STREAM.DELETE.MANY", &json!({})).await.expect("the stream is deleted");
+    store(&client, "LAST", "x").await;
+}
+
+#[tokio::test]
+async fn a_leaf_in_a_domain_runs_beside_a_real_jetstream_and_prints_no_password() {
+    let leafnodes = Some("authorization { user: leaf, password: s3cret }");
+    let Some(rig) = Rig::spawn(Layout { leafnodes, ..Layout::nats(1) }) else { return };
+    let layout = Layout { flags: &["--log", "trace"], ..Layout::jetwake(1) };
+    let Some(leaf) = Rig::spawn(layout.leaf_of(&rig, "leaf:s3cret@")) else { return };
     let client = rig.client(0).await;
     let edge = async_nats::jetstream::with_domain(client.clone(), "edge");
     let real = async_nats::jetstream::new(client.clone());
@@ -219,5 +276,5 @@ async fn leaves_in_a_domain_run_beside_a_real_jetstream_and_print_no_password() 
         let ack = eventually("an ack", async || publish(&client, subject, "x").await).await;
         assert_eq!((&ack["seq"], ack["domain"].as_str().unwrap_or_default()), (&json!(1), domain));
     }
-    assert!(!rig.log(0).contains("s3cret"));
+    assert!(!leaf.log(0).contains("s3cret"));
 }

@@ -2,12 +2,12 @@
 
 use serde_json::{Value, json};
 
-use super::leaf::Rig;
+use super::rig::{Layout, Rig};
 use crate::support::{ensure, eventually};
 
 #[tokio::test]
 async fn a_client_that_never_reads_holds_bounded_memory_and_blocks_no_other_consumer() {
-    let Some(rig) = Rig::start(1).await else { return };
+    let Some(rig) = Rig::start(Layout::jetwake(1)).await else { return };
     let [mut client, mut stalled] = [(); 2].map(|()| rig.raw());
     let mut api = |subject: &str, request: Value| {
         let (subject, request) = (format!("$JS.API.{subject}"), request.to_string());
@@ -28,7 +28,7 @@ async fn a_client_that_never_reads_holds_bounded_memory_and_blocks_no_other_cons
     stalled.request(b"$JS.API.CONSUMER.MSG.NEXT.S.stalled", b"", b"1000000000");
     stalled.flush();
 
-    // The server disconnects the client once it is 64 MiB behind.
+    // The server disconnects the client at its `write_deadline`.
     let mut rounds = 0;
     client.send("SUB inbox 1\r\n");
     eventually("a slow consumer", async || {
@@ -36,17 +36,14 @@ async fn a_client_that_never_reads_holds_bounded_memory_and_blocks_no_other_cons
         client.ask(b"s.healthy", b"", rounds.to_string().as_bytes());
         client.publish(b"$JS.API.CONSUMER.MSG.NEXT.S.healthy inbox", b"", b"");
         assert_eq!(client.receive().payload, rounds.to_string().as_bytes());
-        ensure(rig.servers.log(0).contains("Slow Consumer"), rounds)
+        ensure(rig.log(0).contains("Slow Consumer"), rounds)
     })
     .await;
-    // The server would keep the subscription until its blocked write times out.
-    drop(stalled);
     eventually("the end of its pull", async || {
         let info = client.ask(b"$JS.API.CONSUMER.INFO.S.stalled", b"", b"");
         ensure(info["num_waiting"] == 0 && info["num_ack_pending"].as_u64() > Some(0), info)
     })
     .await;
-    assert!(!rig.servers.log(0).contains("Leafnode connection closed"));
     if cfg!(target_os = "linux") {
         let peak = rig.memory("VmHWM") >> 20;
         println!("{rounds} rounds, and a peak of {peak} MiB");

@@ -1,37 +1,52 @@
-//! Leaf nodes answer the monitoring requests of the NATS server's system account.
+//! jetwake answers the monitoring requests of a nats-server's system account.
 
 use std::collections::BTreeMap;
 
-use async_nats::ConnectOptions;
 use futures_util::StreamExt;
 use serde_json::{Value, json};
 
-use super::bed::PATIENCE;
-use super::leaf::{DEFAULT_DOMAIN, Layout, Rig, eventually};
-use crate::support::utf8;
+use super::bed::{PATIENCE, create};
+use super::embedded::Embedded;
+use super::rig::{Layout, Rig};
+use crate::support::{eventually, node_name};
+
+const ACCOUNTS: &str = "accounts { $SYS { users: [{ user: operator, password: operator }] } }";
 
 #[tokio::test]
-async fn an_operator_sees_the_nodes_beside_the_server_also_after_its_restart() {
-    let config = format!(
-        "{DEFAULT_DOMAIN}accounts {{ $SYS {{ users: [{{ user: operator, password: p }}] }} }}"
+async fn an_operator_sees_embedded_nodes_beside_the_server_also_after_its_restart() {
+    let Some(hub) = Rig::spawn(Layout::plain(1).with(ACCOUNTS)) else { return };
+    let address = hub.address(0);
+    let settings = format!(
+        "jetstream = true\nnats_system = 'nats://operator:operator@{address}'\n\
+         nats_clients = {{ servers = ['{address}'] }}"
     );
-    let Some(mut rig) = Rig::stopped(Layout { config, ..Layout::of(2) }) else { return };
-    let file = rig.path("system.toml");
-    std::fs::write(&file, format!("nats_system = 'nats://operator:p@{}'", rig.server_address(0)))
-        .unwrap();
-    rig.layout.flags = vec!["--config".into(), utf8(&file).into()];
-    rig.run_server(0);
-    (0..2).for_each(|node| rig.run(node));
-    rig.create(&rig.client(0).await, json!({ "name": "S", "num_replicas": 2 })).await;
-    rig.stop_server(0);
-    rig.run_server(0);
+    let mut nodes = Embedded::stopped(2);
+    (0..2).for_each(|node| nodes.run(node, &settings));
+    create(&hub.client(0).await, &json!({ "name": "S", "num_replicas": 2 })).await;
+    assert_seen_after_a_restart(hub, [0, 1].map(node_name)).await;
+}
 
-    let options = ConnectOptions::with_user_and_password("operator".into(), "p".into());
-    let operator = options.connect(rig.url(0)).await.unwrap();
-    let names = [0, 1].map(crate::support::node_name);
-    for name in &names {
+#[tokio::test]
+async fn an_operator_sees_leaves_beside_their_hub_also_after_its_restart() {
+    let layout = Layout { leafnodes: Some(""), ..Layout::plain(1) };
+    let Some(hub) = Rig::spawn(layout.with(ACCOUNTS)) else { return };
+    let url = format!("nats://operator:operator@{}", hub.leaf_address(0));
+    let remote = format!("leafnodes {{ remotes: [{{ url: {url:?}, account: '$SYS' }}] }}");
+    let layout = Layout { jetstream: Some("domain: edge"), ..Layout::jetwake(2) };
+    let Some(leaves) = Rig::spawn(layout.with(&remote)) else { return };
+    let clients = [leaves.client(0).await, leaves.client(1).await];
+    leaves.create(&clients[0], json!({ "name": "S", "num_replicas": 2 })).await;
+    assert_seen_after_a_restart(hub, clients.map(|client| client.server_info().server_id)).await;
+}
+
+/// Checks that the two nodes with these server IDs report one stream and their meta group.
+async fn assert_seen_after_a_restart(mut hub: Rig, ids: [String; 2]) {
+    hub.stop(0);
+    hub.run(0);
+    let operator = hub.login(0, "operator").await;
+    for id in ids {
         let health =
-            async || operator.request(format!("$SYS.REQ.SERVER.{name}.HEALTHZ"), "".into()).await;
+            async || operator.request(format!("$SYS.REQ.SERVER.{id}.HEALTHZ"), "".into()).await;
         eventually("a response", health).await;
     }
     for (page, pointer, expected) in
@@ -52,7 +67,7 @@ async fn an_operator_sees_the_nodes_beside_the_server_also_after_its_restart() {
             );
         }
         assert_eq!(
-            names.each_ref().map(|name| found[name].clone()),
+            [0, 1].map(|node| found[&node_name(node)].clone()),
             [(); 2].map(|()| Some(expected.into())),
             "{page}"
         );

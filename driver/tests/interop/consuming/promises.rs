@@ -5,6 +5,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_nats::{Client, HeaderMap, Message, Request, StatusCode};
@@ -17,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use super::volume::Volume;
 use crate::bed::{api, granted};
-use crate::leaf::{Layout, Rig};
+use crate::rig::{Layout, Rig};
 use crate::support::{ensure, env_number, eventually};
 
 const MAX_ACK_PENDING: usize = 4;
@@ -54,6 +55,9 @@ struct Puller {
     last: u64,
     /// Whether a pull has failed since, as it does when the leader changes.
     interrupted: bool,
+    /// The number of the connection on which that delivery's pull began. Deliveries in flight are
+    /// lost with a connection.
+    connection: u64,
 }
 
 struct Clients {
@@ -88,9 +92,14 @@ impl Clients {
         }
     }
 
+    /// The number of times that the client has connected.
+    fn connection(&self) -> u64 {
+        self.nats.statistics().connects.load(Ordering::Relaxed)
+    }
+
     /// Pulls one batch, and checks its consumer sequences.
     async fn pull(&self, puller: &mut Puller) -> Vec<(AckSubject, Message)> {
-        let inbox = self.nats.new_inbox();
+        let (inbox, connection) = (self.nats.new_inbox(), self.connection());
         let mut replies = self.nats.subscribe(inbox.clone()).await.unwrap();
         let subject = format!("$JS.API.CONSUMER.MSG.NEXT.W.{}", puller.name);
         let body = json!({ "batch": 1000, "expires": 50_000_000 }).to_string();
@@ -104,11 +113,9 @@ impl Clients {
             };
             let ack = AckSubject::parse(message.reply.as_ref().unwrap().as_bytes()).unwrap();
             let (found, next) = (ack.consumer.get(), puller.last + 1);
-            assert!(
-                found == next || found > next && puller.interrupted,
-                "{ack:?}, expected {next}"
-            );
-            (puller.last, puller.interrupted) = (found, false);
+            let may_skip = puller.interrupted || puller.connection != self.connection();
+            assert!(found == next || found > next && may_skip, "{ack:?}, expected {next}");
+            (puller.last, puller.interrupted, puller.connection) = (found, false, connection);
             let text = format!("{} {}", message.subject, String::from_utf8_lossy(&message.payload));
             let earlier = self.record.borrow_mut().delivered.insert(ack.stream.get(), text.clone());
             assert!(earlier.is_none_or(|earlier| earlier == text), "{ack:?} has changed");
@@ -121,7 +128,8 @@ impl Clients {
 
     /// Acknowledges seven deliveries of eight, once `max_ack_pending` has been reached.
     async fn work(&self) {
-        let mut puller = Puller { name: "A", last: 0, interrupted: false };
+        let mut puller =
+            Puller { name: "A", last: 0, interrupted: false, connection: self.connection() };
         loop {
             let batch = self.pull(&mut puller).await;
             let mut acks = Vec::new();
@@ -152,7 +160,8 @@ impl Clients {
     }
 
     async fn ignore(&self) {
-        let mut puller = Puller { name: "B", last: 0, interrupted: false };
+        let mut puller =
+            Puller { name: "B", last: 0, interrupted: false, connection: self.connection() };
         loop {
             for (ack, _) in self.pull(&mut puller).await {
                 let mut record = self.record.borrow_mut();
@@ -261,12 +270,11 @@ async fn verify(rig: &Rig, clients: &Clients) {
 async fn consumers_keep_their_promises_through_kills_and_power_cuts() {
     let mut random = Random::new(env_number("JETWAKE_SEED", 1) as u64);
     // Small logs, so that the faults also meet snapshots and compactions.
-    let layout = Layout::of(3).flags(&["--limit", "log_before_snapshot=16KiB"]);
+    let layout = Layout { flags: &["--limit", "log_before_snapshot=16KiB"], ..Layout::jetwake(3) };
     let Some(mut rig) = Rig::stopped(layout) else { return };
     let with_volumes = 0..if std::env::var_os("JETWAKE_POWER_CUTS").is_some() { 3 } else { 0 };
     let volumes: Vec<_> = with_volumes.map(|node| Volume::create(rig.dir(node))).collect();
-    rig.run_server(0);
-    (0..3).for_each(|node| rig.run(node));
+    rig.run_all();
     let nats = rig.client(0).await;
     let queue =
         json!({ "name": "W", "subjects": ["w.*"], "num_replicas": 3, "retention": "workqueue" });

@@ -11,8 +11,9 @@ use super::script::Script;
 use super::{BATCH, Systems, draw, seeds};
 use crate::bed::{PATIENCE, Release};
 use crate::import::files;
-use crate::leaf::{Layout, Rig};
-use crate::support::{eventually, optimized_jetwake};
+use crate::listener::System;
+use crate::rig::{Layout, Rig};
+use crate::support::eventually;
 
 test_cases!(
     scripts_go_on_after_an_import:
@@ -59,14 +60,6 @@ fn limit_to(Script(steps): &mut Script, release: Release) {
     }
 }
 
-fn start(release: Release) -> Option<Rig> {
-    let config = "jetstream { store_dir: STORE }".into();
-    let mut rig = Rig::stopped(Layout { config, ..Layout::of(0) })?;
-    rig.server_program = release.program();
-    rig.run_server(0);
-    Some(rig)
-}
-
 async fn scripts_go_on_after_an_import((release, end): (Release, End)) {
     let restarts = |script: &Script| script.0.iter().any(|step| step.verb == "restart");
     let drawn = seeds(0..24).map(|seed| (seed, draw::script(seed)));
@@ -81,7 +74,8 @@ async fn scripts_go_on_after_an_import((release, end): (Release, End)) {
     }
     let mut differences = String::new();
     for batch in scripts.chunks(BATCH) {
-        let Some((real, ours)) = start(release).zip(start(release)) else { return };
+        let start = || Rig::spawn(Layout { release, ..Layout::nats(1) });
+        let Some((real, ours)) = start().zip(start()) else { return };
         let mut systems = Systems { real, ours };
         let runs = batch.iter().enumerate().map(|(id, (_, it))| Run::new(id, it, PATIENCE));
         let mut runs: Vec<_> = runs.map(Run::before_swap).collect();
@@ -103,7 +97,7 @@ async fn scripts_go_on_after_an_import((release, end): (Release, End)) {
 }
 
 async fn restart(Systems { real, ours }: &mut Systems, swaps: bool, end: End) {
-    let (from, to) = (real.servers.dir(0), ours.servers.dir(0));
+    let (from, to) = (real.dir(0), ours.dir(0));
     if swaps && end == End::KillAtRest {
         eventually("the store to rest", async || {
             let before = files(&from);
@@ -113,11 +107,11 @@ async fn restart(Systems { real, ours }: &mut Systems, swaps: bool, end: End) {
         .await;
     }
     if swaps && end != End::Stop {
-        real.servers.kill(0);
+        real.kill(0);
     } else {
-        real.stop_server(0);
+        real.stop(0);
     }
-    ours.stop_server(0);
+    ours.stop(0);
     if swaps {
         std::fs::remove_dir_all(&to).unwrap();
         for (path, contents) in files(&from) {
@@ -126,12 +120,8 @@ async fn restart(Systems { real, ours }: &mut Systems, swaps: bool, end: End) {
             std::fs::write(copy, contents).unwrap();
         }
     }
-    real.server_program = Release::Newest.program();
-    real.run_server(0);
-    let (mut serve, address) = (optimized_jetwake(), ours.server_address(0));
-    let (host, port) = address.split_once(':').unwrap();
-    serve.args(["serve", "--until-stdin-closes", "-a", host, "-p", port, "--dir"]).arg(to);
-    std::fs::write(ours.servers.file(0, "log"), "").unwrap();
-    ours.servers.launch(0, serve.env("JETWAKE_NATS_DEFAULTS", "true"));
-    ours.servers.logs(0, "Server is ready").await;
+    real.layout.release = Release::Newest;
+    real.run(0);
+    ours.layout.system = System::Jetwake;
+    ours.run_command(0, ours.command(0).env("JETWAKE_NATS_DEFAULTS", "true"));
 }
