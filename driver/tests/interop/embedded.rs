@@ -4,11 +4,11 @@ use std::path::Path;
 use std::process::Command;
 
 use super::rig::TIMERS;
-use crate::support::{PROGRAM, Ports, Processes, deref_to_processes, http_get, node_name};
+use crate::support::{Ports, Processes, deref_to_processes, example, http_get, node_name};
 
 /// The command that runs the server of a settings file.
 pub(crate) fn server(settings: &Path) -> Command {
-    let mut command = Command::new(Path::new(PROGRAM).with_file_name("examples").join("server"));
+    let mut command = Command::new(example("server"));
     command.arg(settings);
     command
 }

@@ -17,8 +17,8 @@ use super::bed::{self, Release, granted};
 use super::listener::System;
 use super::raw::Raw;
 use crate::support::{
-    Ports, Processes, Run, assert_contains, deref_to_processes, ensure, eventually, http_get,
-    jetwake, node_name, optimized_jetwake, wait_for,
+    Ports, Processes, Run, assert_contains, deref_to_processes, eventually, http_get, jetwake,
+    node_name, optimized_jetwake,
 };
 
 /// Timers that are shorter than jetwake's defaults.
@@ -216,16 +216,12 @@ impl Rig {
     /// Like [`run`](Self::run), with an extended [`command`](Self::command).
     pub(crate) fn run_command(&mut self, server: usize, command: &mut Command) {
         self.configure(server);
-        let logged = self.log(server).len();
-        self.launch(server, command);
         match self.layout.system {
             System::Nats => {
-                assert_contains(self.process(server).line().expect("the server starts"), "release");
+                let hello = self.launch(server, command).line();
+                assert_contains(hello.expect("the server starts"), "release");
             }
-            System::Jetwake => wait_for("the server to start", || {
-                let log = self.log(server).split_off(logged);
-                ensure(log.contains("Server is ready"), log)
-            }),
+            System::Jetwake => self.launch_server(server, command),
         }
     }
 
