@@ -3,8 +3,10 @@
 //! The directory is read as a start reads it, through a volume that drops every change. A copy
 //! records each loss of the original, so a node that starts on it knows what it may have forgotten.
 
+mod configured;
 mod groups;
 mod replica;
+mod settled;
 mod unapplied;
 
 use std::io;
@@ -17,8 +19,10 @@ use jetwake::event::{Damage, Failure};
 use jetwake::ids::Index;
 use jetwake::sorted::SortedSet;
 
+pub use self::configured::{copy_configured, discard_configured};
 pub use self::groups::{discard, export};
 pub use self::replica::{ReplicaSummary, StreamReplica};
+pub use self::settled::{ReplicaState, SettledReplica};
 use crate::blocks::Block;
 use crate::codec::Cipher;
 use crate::data_dir::{self, DataDir, Format, SEGMENTS};
@@ -66,6 +70,16 @@ pub fn check_encrypted(
     dir: &Path,
     salvage: Option<&Path>,
     encryption: Option<&Encryption>,
+) -> Result<Checked, DiskError> {
+    check_groups(dir, salvage, encryption, |_| true)
+}
+
+/// Reads, and copies, only the groups that `is_wanted` selects.
+fn check_groups(
+    dir: &Path,
+    salvage: Option<&Path>,
+    encryption: Option<&Encryption>,
+    mut is_wanted: impl FnMut(&Group) -> bool,
 ) -> Result<Checked, DiskError> {
     let _lock = DataDir::inspect(dir)?;
     let Inspection { key, volume, restored } = Inspection::of(dir, encryption)?;
@@ -116,7 +130,8 @@ pub fn check_encrypted(
     let assignments = Assignments::read(&mut reader, &state).map_err(into_error)?;
     let mut walk =
         Walk { reader, assignments, copy: copy.transpose()?, checked, used: SortedSet::new() };
-    state.groups.values().try_for_each(|group| walk.group(group)).map_err(into_error)?;
+    let mut wanted = state.groups.values().filter(|group| is_wanted(group));
+    wanted.try_for_each(|group| walk.group(group)).map_err(into_error)?;
     for kept in state.preserved.iter().filter(|kept| restored.segments.contains_key(kept)) {
         let still = if walk.used.contains(kept) { "is still in use" } else { "is not in use" };
         let name = segment::name(*kept);

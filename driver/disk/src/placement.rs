@@ -56,6 +56,11 @@ pub(crate) fn snapshot_index(group: &Group) -> u64 {
 
 /// The number of members at the end of a group's log, if its readable data says so.
 pub(crate) fn members(reader: &mut Reader, group: &Group) -> Result<Option<usize>, Failure> {
+    Ok(peer_state(reader, group)?.map(|state| state.peers.len().max(state.cluster_size as usize)))
+}
+
+/// The members at the end of a group's log, if its readable data names them.
+pub(crate) fn peer_state(reader: &mut Reader, group: &Group) -> Result<Option<PeerState>, Failure> {
     let decode = |bytes: &Bytes| PeerState::decode(bytes, &Limits::default()).ok();
     let first = group.chunks(false).and_then(|chunks| chunks.0.first());
     let head = first.map(|(_, chunk)| read(reader, *chunk)).transpose()?.flatten();
@@ -81,7 +86,7 @@ pub(crate) fn members(reader: &mut Reader, group: &Group) -> Result<Option<usize
             }
         }
     }
-    Ok(state.map(|state| state.peers.len().max(state.cluster_size as usize)))
+    Ok(state)
 }
 
 /// The groups that the meta group's snapshot and log assign. A removal in the log may not be

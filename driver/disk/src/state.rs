@@ -264,6 +264,11 @@ impl Group {
         self.name == "_meta_"
     }
 
+    /// Whether this is the group of a stream in a settings file, which is named `S-` and a hash.
+    pub(crate) fn is_configured_stream(&self) -> bool {
+        !self.assigned && self.name.strip_prefix("S-").is_some_and(|hash| hash.len() == 8)
+    }
+
     pub(crate) fn is_set_aside(&self) -> bool {
         self.name.contains(ASIDE)
     }

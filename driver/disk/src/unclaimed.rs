@@ -94,9 +94,14 @@ pub(crate) fn warn(dir: &Path, state: &State, claimed: &[GroupName]) {
         let what = describe(group, None);
         let messages = format_size(group.message_bytes());
         let log = format_size(group.log_bytes() + group.chunks(false).map_or(0, Chunks::length));
+        let remedy = if group.is_configured_stream() {
+            ", or once `jetwake convert` has made it a stream of `jetwake serve`"
+        } else {
+            ""
+        };
         tracing::warn!(
             target: LOG, "{}: {what} is on disk but not configured; its data is kept ({messages} of messages, \
-             {log} of log and snapshot) and is served again once the stream is configured",
+             {log} of log and snapshot) and is served again once the stream is configured{remedy}",
             dir.display(),
         );
     }

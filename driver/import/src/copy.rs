@@ -26,7 +26,7 @@ use crate::{ImportError, LOG, Result, now};
 
 /// The restores that a node receives at a time.
 const WORKERS: usize = 8;
-const CHUNK: usize = 256 << 10;
+pub(crate) const CHUNK: usize = 256 << 10;
 /// A rehearsal sends a stream's largest message if it exceeds this, which every server takes.
 const SMALL: usize = 1 << 20;
 /// The longest pause between chunks. A restore ends after five seconds without one.
@@ -40,11 +40,11 @@ const TRANSFER_FAILED: [u64; 2] = [10062, 10064];
 /// The errors while a group has no leader, or an abandoned restore still has the stream's name.
 const TEMPORARY: [u64; 5] = [10004, 10008, 10009, 10118, 10130];
 /// The errors while too few servers have joined a cluster.
-const TOO_FEW_SERVERS: [u64; 3] = [10005, 10023, 10074];
+pub(crate) const TOO_FEW_SERVERS: [u64; 3] = [10005, 10023, 10074];
 /// The time for which those last before a stream gives up the replicas that it lacked in nats-server.
 const JOIN_WAIT: Duration = Duration::from_secs(10);
 /// The time for which they last before the import fails.
-const PLACEMENT_WAIT: Duration = Duration::from_secs(60);
+pub(crate) const PLACEMENT_WAIT: Duration = Duration::from_secs(60);
 /// The causes of those that another attempt can overcome.
 const INTERRUPTIONS: [&str; 8] = [
     "leader changed",
@@ -56,6 +56,13 @@ const INTERRUPTIONS: [&str; 8] = [
     "does not respond",
     "commits no messages",
 ];
+
+/// Whether another attempt can overcome a refusal.
+pub(crate) fn is_temporary(code: u64, description: &str) -> bool {
+    TEMPORARY.contains(&code)
+        || TRANSFER_FAILED.contains(&code)
+            && INTERRUPTIONS.iter().any(|cause| description.contains(cause))
+}
 
 /// What the workers share.
 struct Progress {
@@ -186,11 +193,7 @@ impl Transfer<'_> {
                     self.review_placement(waited, &description)?;
                     description
                 }
-                Err(Setback::Refused { code, description })
-                    if TEMPORARY.contains(&code)
-                        || TRANSFER_FAILED.contains(&code)
-                            && INTERRUPTIONS.iter().any(|it| description.contains(it)) =>
-                {
+                Err(Setback::Refused { code, description }) if is_temporary(code, &description) => {
                     description
                 }
                 Err(Setback::Refused { description, .. }) => return Err(ImportError(description)),

@@ -15,7 +15,7 @@ use crate::positions::Positions;
 use crate::{Result, Standby, parse_json, to_json};
 
 /// Every server gets the requests on this subject.
-const SUBJECT: &str = "$SYS.REQ.SERVER.PING.IMPORT";
+pub(crate) const SUBJECT: &str = "$SYS.REQ.SERVER.PING.IMPORT";
 /// Maximum bytes of an inventory in one response.
 const PART: usize = 512 << 10;
 

@@ -41,17 +41,8 @@ impl Journal {
         read(&path, MAX_STATE)?.map(|json| parse_json(&json).at(&path)).transpose()
     }
 
-    /// Replaces the file atomically and durably.
     pub(crate) fn write(&self, dir: &Path) -> Result<()> {
-        let (path, temporary) = (dir.join(FILE), dir.join(FILE).with_extension("tmp"));
-        let write = || {
-            let mut file = File::create(&temporary)?;
-            file.write_all(&to_json(self))?;
-            file.sync_all()?;
-            std::fs::rename(&temporary, &path)?;
-            File::open(dir)?.sync_all()
-        };
-        write().at(&path)
+        replace(dir, FILE, &to_json(self))
     }
 
     pub(crate) fn is_done(&self) -> bool {
@@ -62,4 +53,17 @@ impl Journal {
     pub(crate) fn changed<'a>(&self, found: &'a SortedMap<String, u64>) -> Option<&'a String> {
         found.iter().find(|(key, it)| self.fingerprints.get(*key) != Some(it)).map(|(key, _)| key)
     }
+}
+
+/// Replaces a file atomically and durably.
+pub(crate) fn replace(dir: &Path, name: &str, bytes: &[u8]) -> Result<()> {
+    let (path, temporary) = (dir.join(name), dir.join(name).with_extension("tmp"));
+    let write = || {
+        let mut file = File::create(&temporary)?;
+        file.write_all(bytes)?;
+        file.sync_all()?;
+        std::fs::rename(&temporary, &path)?;
+        File::open(dir)?.sync_all()
+    };
+    write().at(&path)
 }

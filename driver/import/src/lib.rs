@@ -6,8 +6,11 @@
 //!
 //! Invariants: no file of nats-server is opened for writing, and a server admits clients only after
 //! every server has durably recorded that it will restore nothing more.
+//!
+//! [`Conversion`] restores the streams of jetwake's own settings file in the same way.
 
 mod client;
+mod convert;
 mod copy;
 mod exchange;
 mod inventory;
@@ -26,6 +29,7 @@ use std::fmt::Display;
 use std::path::Path;
 
 pub use client::{Dial, Pipe};
+pub use convert::{Conversion, ConvertedStream};
 pub use exchange::Board;
 pub use rehearsal::{Obstacle, Rehearsal};
 pub use run::{Import, Target};

@@ -30,7 +30,7 @@ impl Digest {
         self.add(record.sequence, record.time, [record.subject, record.header, record.payload]);
     }
 
-    fn add(&mut self, sequence: u64, time: i64, [subject, header, payload]: [&[u8]; 3]) {
+    pub(crate) fn add(&mut self, sequence: u64, time: i64, [subject, header, payload]: [&[u8]; 3]) {
         let numbers = [sequence, time.cast_unsigned(), subject.len() as u64, header.len() as u64];
         let numbers = numbers.map(u64::to_le_bytes);
         let sum = self.checksum.of(&[numbers.as_flattened(), subject, header, payload]);
@@ -41,7 +41,7 @@ impl Digest {
 /// The messages that a stream has, up to the last sequence of the store.
 pub(crate) struct Contents {
     pub(crate) digest: Digest,
-    sequences: SequenceSet,
+    pub(crate) sequences: SequenceSet,
     last: u64,
 }
 

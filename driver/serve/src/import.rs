@@ -1,5 +1,6 @@
 //! Runs the import of nats-server's store between the node's start and the first client.
 
+mod convert;
 mod dial;
 mod rehearsal;
 

@@ -55,7 +55,7 @@ pub use config::access::{
 pub use config::cluster::Cluster;
 pub use config::websocket::WebSocket;
 pub use error::ServeError;
-pub use jetwake_import::{ImportError, Obstacle, Rehearsal};
+pub use jetwake_import::{ConvertedStream, ImportError, Obstacle, Rehearsal};
 pub use jetwake_net::transport::tls::TlsFiles;
 pub use jetwake_router::{
     AccountSubjects, Destination, Export, Import, Limits, Mapping, NATS_VERSION, Permissions,

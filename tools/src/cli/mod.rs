@@ -9,6 +9,7 @@ mod adopt;
 mod certify;
 mod check;
 mod completions;
+mod convert;
 mod declare_restore;
 mod decode;
 mod demo;
@@ -77,6 +78,7 @@ Start a cluster of three on one machine:
 The commands by their purpose:
   Run a server             serve, certify, demo
   Come from nats-server    import, move
+  Come from jetwake node   convert
   Repair a cluster         check, declare-restore, rescue, peer, fork
   Test and debug           sim, replay
   Inspect nats-servers     tap, shadow, adopt, decode
@@ -90,6 +92,8 @@ enum Command {
     Import(import::ImportArguments),
     #[cfg(feature = "nats")]
     Move(Box<moving::MoveArguments>),
+    #[command(about = convert::ABOUT, long_about = convert::LONG_ABOUT, after_help = convert::EXAMPLE)]
+    Convert(Box<serve::ServeArguments>),
     Check(check::CheckArguments),
     DeclareRestore(declare_restore::DeclareRestoreArguments),
     Rescue(rescue::RescueArguments),
@@ -138,7 +142,7 @@ pub fn main() -> ExitCode {
             }
         };
     let serving = match &command {
-        Command::Serve(arguments) => match arguments
+        Command::Serve(arguments) | Command::Convert(arguments) => match arguments
             .run_instead()
             .and_then(|done| (!done).then(|| arguments.load()).transpose())
         {
@@ -149,11 +153,13 @@ pub fn main() -> ExitCode {
         _ => None,
     };
     let (default_level, stores_payloads) = match command {
-        Command::Serve(_) if serving.as_ref().is_some_and(|it| it.debug) => {
+        Command::Serve(_) | Command::Convert(_) if serving.as_ref().is_some_and(|it| it.debug) => {
             (LevelFilter::DEBUG, true)
         }
         Command::Import(ref import) if import.check => (LevelFilter::WARN, true),
-        Command::Serve(_) | Command::Node(_) | Command::Import(_) => (LevelFilter::INFO, true),
+        Command::Serve(_) | Command::Node(_) | Command::Import(_) | Command::Convert(_) => {
+            (LevelFilter::INFO, true)
+        }
         #[cfg(feature = "nats")]
         Command::Adopt(_) => (LevelFilter::INFO, true),
         #[cfg(feature = "nats")]
@@ -180,6 +186,7 @@ fn run(command: Command, serving: Option<jetwake_serve::Config>) -> Result<(), F
             heap::fit_to_budget(config.max_memory);
             serve::run(&arguments, &config)
         }
+        Command::Convert(_) => serving.map_or(Ok(()), convert::run),
         Command::Import(arguments) => import::run(arguments),
         #[cfg(feature = "nats")]
         Command::Move(arguments) => moving::run(*arguments),

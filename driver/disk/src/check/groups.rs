@@ -121,6 +121,16 @@ pub fn export(
 /// # Errors
 /// As [`export`], or a node may still use the group.
 pub fn discard(dir: &Path, name: &str, encryption: Option<&Encryption>) -> Result<(), DiskError> {
+    discard_unused(dir, name, encryption, |_| false)
+}
+
+/// Like [`discard`], and also accepts a group that `is_replaced` by another.
+pub(super) fn discard_unused(
+    dir: &Path,
+    name: &str,
+    encryption: Option<&Encryption>,
+    is_replaced: fn(&Group) -> bool,
+) -> Result<(), DiskError> {
     // Opening would create a missing directory.
     drop(DataDir::inspect(dir)?);
     let locked = DataDir::open(dir)?;
@@ -136,7 +146,8 @@ pub fn discard(dir: &Path, name: &str, encryption: Option<&Encryption>) -> Resul
         ));
     }
     let assignments = Assignments::read(&mut Reader::new(volume.clone(), state.seed), state);
-    if !group.is_set_aside() && !assignments.map_err(into_error)?.lack(group) {
+    if !is_replaced(group) && !group.is_set_aside() && !assignments.map_err(into_error)?.lack(group)
+    {
         let why = "a node may still use it; only a group that is set aside, or that no assignment names, can be discarded";
         return Err(refusal(dir, name, why));
     }

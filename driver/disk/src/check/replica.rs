@@ -26,9 +26,9 @@ use crate::{DiskError, placement};
 
 /// A replica of a stream. No node can open its directory while this value lives.
 pub struct StreamReplica {
-    dir: PathBuf,
-    group: Group,
-    reader: Reader,
+    pub(super) dir: PathBuf,
+    pub(super) group: Group,
+    pub(super) reader: Reader,
     _lock: Option<File>,
 }
 

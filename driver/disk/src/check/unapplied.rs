@@ -2,7 +2,9 @@
 //! include acknowledged ones.
 //!
 //! The core's [`Stream`] applies the records, so sequences, batches and transforms are those of a
-//! node. It is shown only the store's last message, so its memory does not grow with the store.
+//! node. If it is shown only the store's last message, its memory does not grow with the store.
+
+use std::convert::Infallible;
 
 use bytes::Bytes;
 use jetwake::budget::Budget;
@@ -16,10 +18,11 @@ use jetwake::options::Options;
 use jetwake::outbox::Outbox;
 use jetwake::pace::Pace;
 use jetwake::random::Random;
+use jetwake::stream::index::StreamIndex;
 use jetwake::stream::{OpenBatches, Stream};
 use jetwake::time::Time;
 use jetwake::usage::Stored;
-use jetwake::wire::{AppendEntry, ConfigureStream, StreamConfig};
+use jetwake::wire::{AppendEntry, ConfigureStream, RaftSnapshot, StreamConfig, WireError};
 
 /// What a node would lend to the stream.
 struct Host {
@@ -80,26 +83,45 @@ impl Unapplied {
         configured: Option<Bytes>,
         newest: Option<StoredMessage>,
     ) -> Self {
+        let newest = newest.filter(|it| it.sequence == mark.last);
+        let first = if newest.is_some() { mark.last } else { mark.last.next() };
+        let mark = StoreMark { first, only_added: false, ..mark };
+        let Ok(this) = Self::open(Some(mark), configured, |_| {
+            Ok::<_, Infallible>((Vec::from_iter(newest.clone()), None))
+        });
+        this
+    }
+
+    /// Continues a store. `read` returns its messages from a sequence on, and where the next read starts.
+    pub(super) fn open<E>(
+        mark: Option<StoreMark>,
+        configured: Option<Bytes>,
+        mut read: impl FnMut(Sequence) -> Result<(Vec<StoredMessage>, Option<Sequence>), E>,
+    ) -> Result<Self, E> {
         let mut host = Host::new();
         let name = GroupName::new("check").expect("letters are a valid name");
         let me = PeerId::from_name(name.as_str());
         let mut stream =
             Stream::new(GroupId(0), &name, me, StreamConfig::default(), &mut host.context());
         stream.remember_configuration(&host.limits, configured.as_ref());
-        let newest = newest.filter(|it| it.sequence == mark.last);
-        let first = if newest.is_some() { mark.last } else { mark.last.next() };
-        stream.open(
-            &mut host.context(),
-            Some(StoreMark { first, only_added: false, ..mark }),
-            None,
-            false,
-        );
+        stream.open(&mut host.context(), mark, None, false);
         while let Some(command) = host.out.pop() {
-            if let Command::Read { id, .. } | Command::ReadSummaries { id, .. } = command {
-                stream.handle_read(&mut host.context(), id, newest.as_slice(), None);
+            if let Command::Read { id, first, .. } | Command::ReadSummaries { id, first, .. } =
+                command
+            {
+                let (messages, next) = read(first)?;
+                stream.handle_read(&mut host.context(), id, &messages, next);
             }
         }
-        Self { host, stream, configured }
+        Ok(Self { host, stream, configured })
+    }
+
+    /// Applies the removals of a snapshot that is ahead of the store.
+    pub(super) fn install(&mut self, snapshot: &RaftSnapshot) -> Result<(), WireError> {
+        let RaftSnapshot { last_index, last_term, data, .. } = snapshot;
+        self.stream.install(&mut self.host.context(), *last_index, *last_term, data)?;
+        self.complete();
+        Ok(())
     }
 
     /// Applies the next record, and returns the messages that it adds.
@@ -110,6 +132,11 @@ impl Unapplied {
         record: &Bytes,
     ) -> Vec<StoredMessage> {
         self.stream.apply(&mut self.host.context(), index, entry, record);
+        self.complete()
+    }
+
+    /// Finishes the stream's work, and returns the messages that it adds to the store.
+    fn complete(&mut self) -> Vec<StoredMessage> {
         while let Some((time, Wake::Work)) = self.stream.deadline() {
             self.host.now = self.host.now.max(time);
             self.stream.handle_deadline(&mut self.host.context());
@@ -137,6 +164,11 @@ impl Unapplied {
 
     pub(super) const fn applied(&self) -> Index {
         self.stream.applied()
+    }
+
+    /// The messages that the stream has, unless it waits for some from another replica.
+    pub(super) fn index(&self) -> Option<&StreamIndex> {
+        self.stream.is_current().then(|| self.stream.index())
     }
 
     pub(super) fn last(&self) -> Sequence {

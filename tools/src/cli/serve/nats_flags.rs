@@ -56,7 +56,7 @@ pub(in crate::cli) fn normalize(mut arguments: Vec<OsString>) -> Vec<OsString> {
     if is_renamed {
         arguments.splice(1..1, ["serve".into(), "--as-nats-server".into()]);
     }
-    if arguments.get(1).is_none_or(|command| command != "serve") {
+    if arguments.get(1).is_none_or(|command| command != "serve" && command != "convert") {
         return arguments;
     }
     let (mut command, mut is_value) = (ServeArguments::augment_args(Command::new("serve")), false);
