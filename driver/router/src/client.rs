@@ -57,8 +57,8 @@ pub struct Client {
     pub(crate) has_joined: bool,
     /// Whether the client has sent a message that a stream may have taken.
     pub(crate) has_published: bool,
-    /// Whether a request of the client has crossed into another account, or has left the cluster as a pull.
-    pub(crate) has_open_requests: bool,
+    /// Whether a request of the client has crossed into another account.
+    pub(crate) has_imported: bool,
     /// Present if it has pulled since its pulls were last revoked.
     pub(crate) puller: Option<Box<Puller>>,
     pub(crate) subscriptions: BTreeMap<Bytes, usize>,
@@ -118,7 +118,7 @@ impl Client {
             unanswered_pings: 0,
             has_joined: false,
             has_published: false,
-            has_open_requests: false,
+            has_imported: false,
             puller: None,
             subscriptions: BTreeMap::new(),
             responses: Responses::default(),

@@ -23,6 +23,7 @@ const MALFORMED: Violation = "malformed frame";
 /// The flags of a message beside its audience. A server of 0.4.0 ignores them.
 const FROM_LEAF: u8 = 4;
 const CONFIDENTIAL: u8 = 8;
+const IMPORTED: u8 = 16;
 
 /// The part of a message's way that a frame covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +34,7 @@ pub(crate) enum Leg {
     Back = 7,
     /// From that node again, for those groups only.
     Again = 8,
-    /// Like `First`, for the dry run of a trace. A node of 0.2.0, which would deliver it, skips this kind.
+    /// Like `First`, for the dry run of a trace.
     DryRun = 9,
 }
 
@@ -52,6 +53,8 @@ pub(crate) struct Order<'a> {
     pub(crate) origin: ClusterId,
     /// Whether isolated leaf connections must not get it.
     pub(crate) is_from_leaf: bool,
+    /// Whether it comes from another account.
+    pub(crate) is_imported: bool,
     /// Whether it is a request or response of an auth callout.
     pub(crate) is_confidential: bool,
 }
@@ -65,6 +68,7 @@ impl<'a> Order<'a> {
             hop: b"",
             origin: ClusterId::default(),
             is_from_leaf: false,
+            is_imported: false,
             is_confidential: false,
         }
     }
@@ -199,6 +203,7 @@ impl<'a> Frame<'a> {
                     Audience::Nodes => 3,
                 };
                 flags |= if order.is_from_leaf { FROM_LEAF } else { 0 };
+                flags |= if order.is_imported { IMPORTED } else { 0 };
                 flags |= if order.is_confidential { CONFIDENTIAL } else { 0 };
                 let cluster = &origin.0.to_le_bytes();
                 let fields = [subject, reply, header, payload, to, queues, trail, hop, cluster];
@@ -353,6 +358,7 @@ impl<'a> Frame<'a> {
                     hop,
                     origin: ClusterId(origin.unwrap_or(0)),
                     is_from_leaf: (flags >> 1) & FROM_LEAF != 0,
+                    is_imported: (flags >> 1) & IMPORTED != 0,
                     is_confidential: (flags >> 1) & CONFIDENTIAL != 0,
                 };
                 let to = RoutingSubject(to);

@@ -13,6 +13,7 @@ mod cleared;
 mod dead_letters;
 mod held;
 mod senders;
+mod stored_subjects;
 
 use jetwake::subject::needs_operator;
 
@@ -31,8 +32,7 @@ use crate::remote_pulls::RemotePulls;
 use crate::replies::OpenRequest;
 use crate::revocations::Revocations;
 use crate::subjects::{
-    API, CALLOUT_REQUEST, CALLOUT_RESPONSE, is_for_jetstream, names_in, without_domain,
-    without_gateway,
+    API, CALLOUT_REQUEST, CALLOUT_RESPONSE, is_for_jetstream, without_domain, without_gateway,
 };
 use crate::table::Table;
 use crate::{Client, ConnectionId, Identity, Role, SharingKind};
@@ -119,7 +119,7 @@ impl<'a> Gate<'a> {
         use Refusal::{Denied, NotMeant};
         let Cleared { envelope, provenance, .. } = message;
         let mut space = envelope.space;
-        if provenance.is_from_leaf && self.remote_pulls.has_ended_any() {
+        if provenance.is_from_leaf && !self.remote_pulls.is_empty() {
             require(!self.is_for_ended_pull(envelope, receiver), Denied)?;
         }
         match receiver {
@@ -135,7 +135,7 @@ impl<'a> Gate<'a> {
                 require(!provenance.would_return_to(leaf), NotMeant)?;
                 require(!(provenance.is_from_leaf && self.is_isolated(leaf)), Denied)?;
                 require(client.may_take(leaf, envelope.to, queue), Denied)?;
-                require(!self.is_hidden_from_leaf(client, leaf, envelope, queue), Denied)?;
+                require(!self.is_hidden_from_leaf(client, leaf, message, queue), Denied)?;
             }
             Receiver::Node => {
                 require(envelope.audience != Audience::Clients, NotMeant)?;
@@ -236,57 +236,13 @@ impl<'a> Gate<'a> {
         Ok(client)
     }
 
-    #[cold]
     fn is_for_ended_pull(&self, envelope: &Envelope<'_>, receiver: Receiver<'_>) -> bool {
         let id = match receiver {
             Receiver::Subscription(id) => Some(self.table.subscriptions[id].connection),
             Receiver::Leaf(id) => Some(id),
             _ => None,
         };
-        let user = id.and_then(|id| self.connections.get(id)?.client()?.user());
-        self.remote_pulls.bars(envelope, user.map(|user| user.name.as_bytes()))
-    }
-
-    /// Whether a delivery shows a subject that is denied to a leaf connection. A side that may create the consumer
-    /// itself may read the message, so its mirrors and sources work although their subjects must not cross.
-    #[inline]
-    fn is_hidden_from_leaf(
-        &self,
-        client: &Client,
-        leaf: &Leaf,
-        envelope: &Envelope<'_>,
-        queue: &[u8],
-    ) -> bool {
-        let shown = envelope.shown.text();
-        envelope.is_delivery()
-            && (!client.may_see(envelope, queue)
-                || leaf.border.hides(without_gateway(shown), queue))
-            && !self.may_create_consumer_of(client, leaf, envelope)
-    }
-
-    /// Whether the other side of a leaf connection could create the consumer of a delivery.
-    fn may_create_consumer_of(
-        &self,
-        client: &Client,
-        leaf: &Leaf,
-        delivery: &Envelope<'_>,
-    ) -> bool {
-        let Some((stream, consumer)) = names_in(delivery.reply) else { return false };
-        let calls: [&[&[u8]]; 4] = [
-            &[b"CONSUMER.CREATE", stream],
-            &[b"CONSUMER.CREATE", stream, consumer],
-            &[b"CONSUMER.CREATE", stream, consumer, delivery.shown.text()],
-            &[b"CONSUMER.DURABLE.CREATE", stream, consumer],
-        ];
-        let with_domain = [b"$JS.", self.identity.domain.as_bytes(), b".API."].concat();
-        let prefixes = [&with_domain[..], API];
-        let prefixes = &prefixes[usize::from(self.identity.domain.is_empty())..];
-        calls.iter().map(|tokens| tokens.join(&b'.')).any(|call| {
-            prefixes
-                .iter()
-                .map(|prefix| [prefix, &call[..]].concat())
-                .any(|subject| client.may_publish(&subject) && leaf.border.admits(&subject))
-        })
+        self.remote_pulls.bars(envelope, id.and_then(|id| self.connections.get(id)?.client()))
     }
 
     /// Whether a subject may leave over a leaf connection.

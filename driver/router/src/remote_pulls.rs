@@ -1,8 +1,9 @@
 //! The pulls that have left the cluster over a leaf connection.
 //!
 //! NATS has no request that cancels a pull, so the other side may serve one after its right has ended here. Every
-//! server therefore knows these pulls by their inboxes, and the [gate](crate::gate) refuses the deliveries of
-//! those that have ended. A new pull with the same subject and inbox replaces the old one.
+//! server therefore knows these pulls by their inboxes, and the [gate](crate::gate) refuses their deliveries to
+//! a connection of the same user that may no longer make them. A pull that may no longer leave has *ended* for all
+//! users. A new pull with the same subject and inbox replaces the old one.
 
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use jetwake::Time;
 use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::wire::PullRequest;
 
+use crate::Client;
 use crate::accounts::Space;
 use crate::connection::ConnectionKey;
 use crate::envelope::Envelope;
@@ -20,21 +22,27 @@ use crate::subjects::{
 
 /// The time that a pull may need to reach its consumer, and its last delivery to return.
 const TRANSIT: Duration = Duration::from_mins(1);
-/// Maximum bytes of all pulls. Beyond that, the users that have the most lose their oldest.
+/// Maximum bytes of all pulls. Beyond that, the oldest of the most frequent users and subjects are forgotten.
 const MAX_BYTES: usize = 4 << 20;
 /// The memory of a pull beside its subjects and its user's name.
 const PULL_BYTES: usize = 256;
 const HEARTBEAT: &[u8] = b"NATS/1.0 100";
 
-/// Reads the body of a request as that of a pull, if it names a batch. nats-server takes its keys in any case.
-fn read_body(body: &[u8]) -> Option<PullRequest> {
+/// Reads the batch and the expiry in the body of a request, if that names a batch.
+fn read_body(body: &[u8]) -> Option<(i64, Option<Duration>)> {
     let is_batch = |word: &[u8; 5]| word.eq_ignore_ascii_case(b"batch");
     let names_batch = match body.trim_ascii_start().first()? {
         b'{' => body.array_windows().any(is_batch),
         first => first.is_ascii_digit() || *first == b'+',
     };
-    let body = names_batch.then(|| body.to_ascii_lowercase())?;
-    PullRequest::decode(&body.into(), &jetwake::Limits::default()).ok()
+    let decode =
+        |body: Vec<u8>| PullRequest::decode(&body.into(), &jetwake::Limits::default()).ok();
+    // nats-server takes the keys in any case, and jetwake does not.
+    let folded = decode(names_batch.then(|| body.to_ascii_lowercase())?)?;
+    let is_plain = !body.iter().any(u8::is_ascii_uppercase)
+        || decode(body.into()).is_some_and(|exact| exact.expires == folded.expires);
+    let expires = u64::try_from(folded.expires).ok().filter(|nanos| is_plain && *nanos > 0);
+    Some((folded.batch, expires.map(Duration::from_nanos)))
 }
 
 /// What the servers tell each other of a pull.
@@ -55,14 +63,13 @@ impl<'a> Notice<'a> {
     pub(crate) fn of_request(request: &Envelope<'a>, user: &'a [u8]) -> Option<Self> {
         let is_named = is_pull(&request.to, request.payload);
         let body = request.payload.strip_prefix(NEXT_AFTER_ACK).unwrap_or(request.payload);
-        let PullRequest { batch, expires, .. } = read_body(body).unwrap_or_default();
-        let expires = u64::try_from(expires).ok().filter(|nanos| *nanos > 0);
+        let (batch, expires) = read_body(body).unwrap_or_default();
         (is_named || batch > 1).then_some(Self {
             space: request.space,
             inbox: without_gateway(request.reply),
             subject: request.to.0,
             user,
-            lifetime: expires.map(|nanos| Duration::from_nanos(nanos) + TRANSIT),
+            lifetime: expires.map(|expires| expires + TRANSIT),
             is_ended: false,
         })
     }
@@ -118,17 +125,27 @@ impl RemotePull {
         PULL_BYTES + self.inbox.len() + self.subject.len() + self.user.len()
     }
 
-    /// Whether a message to its inbox may be one of its own, for a receiver with this user's name. Anyone can name
-    /// any inbox, so other users lose only what certainly belongs to the pull.
-    fn covers(&self, message: &Envelope<'_>, user: Option<&[u8]>) -> bool {
-        let ack = without_gateway(message.reply);
-        let is_delivery = ack.starts_with(ACK);
-        let is_own_inbox = user == Some(&self.user) || self.inbox.starts_with(SERVICE_REPLY);
-        let is_own_consumer =
-            is_for_jetstream(&self.subject) && consumer_of(&self.subject) == consumer_of(ack);
-        // A client that has not learned of the end notices it by the missing heartbeats.
-        is_own_inbox && (is_delivery || message.header.starts_with(HEARTBEAT))
-            || is_delivery && is_own_consumer
+    fn is_of(&self, client: &Client) -> bool {
+        client.user().is_some_and(|user| user.name == self.user)
+    }
+
+    /// Whether its right has ended, as far as a receiver is concerned.
+    fn is_lost_to(&self, receiver: Option<&Client>) -> bool {
+        self.is_ended
+            || receiver
+                .is_some_and(|client| self.is_of(client) && !client.may_publish(&self.subject))
+    }
+
+    /// Whether a delivery to its inbox may be one of its own. Anyone can name any inbox, so other users lose only
+    /// what certainly belongs to the pull.
+    fn covers(&self, ack: &[u8], receiver: Option<&Client>) -> bool {
+        match is_for_jetstream(&self.subject) {
+            true => consumer_of(&self.subject) == consumer_of(ack),
+            false => {
+                receiver.is_some_and(|client| self.is_of(client))
+                    || self.inbox.starts_with(SERVICE_REPLY)
+            }
+        }
     }
 }
 
@@ -136,8 +153,6 @@ impl RemotePull {
 pub(crate) struct RemotePulls {
     by_inbox: SortedMap<Bytes, Vec<RemotePull>>,
     bytes: usize,
-    /// The number of pulls that have ended.
-    ended: usize,
     last_serial: u64,
     prune_at: Option<Time>,
 }
@@ -170,13 +185,21 @@ impl RemotePulls {
     }
 
     #[inline]
-    pub(crate) const fn has_ended_any(&self) -> bool {
-        self.ended > 0
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.bytes == 0
     }
 
-    /// Whether a message from a leaf connection belongs to a pull that has ended. `user` is that of its receiver.
-    pub(crate) fn bars(&self, message: &Envelope<'_>, user: Option<&[u8]>) -> bool {
-        self.at(message.space, &message.to).any(|pull| pull.is_ended && pull.covers(message, user))
+    /// Whether a message from a leaf connection belongs to a pull that its receiver has lost.
+    pub(crate) fn bars(&self, message: &Envelope<'_>, receiver: Option<&Client>) -> bool {
+        let (ack, pulls) = (without_gateway(message.reply), || self.at(message.space, &message.to));
+        if ack.starts_with(ACK) {
+            return pulls().any(|pull| pull.covers(ack, receiver) && pull.is_lost_to(receiver));
+        }
+        // A client that has not learned of the end notices it by the missing heartbeats.
+        let own = || pulls().filter(|pull| receiver.is_some_and(|client| pull.is_of(client)));
+        message.header.starts_with(HEARTBEAT)
+            && own().next().is_some()
+            && own().all(|pull| pull.is_lost_to(receiver))
     }
 
     /// Whether a local connection repeats a pull that the servers will remember for long enough.
@@ -196,17 +219,18 @@ impl RemotePulls {
             [notice.inbox, notice.subject, notice.user].map(Bytes::copy_from_slice);
         let mut until = lifetime.map(|lifetime| now + lifetime);
         let pulls = self.by_inbox.entry(inbox.clone()).or_default();
-        for old in pulls.extract_if(.., |old| old.space == space && old.subject == subject) {
+        let is_replaced = |old: &mut RemotePull| {
+            old.space == space && old.subject == subject && (old.is_ended || old.user == user)
+        };
+        for old in pulls.extract_if(.., is_replaced) {
             // The other side may still serve the old one.
             until = until.zip(old.until).map(|(new, old)| new.max(old));
             self.bytes -= old.bytes();
-            self.ended -= usize::from(old.is_ended);
         }
         self.last_serial += 1;
         let serial = self.last_serial;
         let pull = RemotePull { space, inbox, subject, user, source, until, is_ended, serial };
         self.bytes += pull.bytes();
-        self.ended += usize::from(is_ended);
         pulls.reserve_exact(usize::from(pulls.is_empty()));
         pulls.push(pull);
         if until.is_some() {
@@ -217,10 +241,12 @@ impl RemotePulls {
         }
     }
 
-    /// Forgets a quarter of the pulls: those that have the most later ones of their user. The ended pulls count
-    /// apart, so that no new pull displaces them.
+    /// Forgets a quarter of the pulls: those that have the most later ones of their user and subject. The ended
+    /// pulls count apart, so that no new pull displaces them.
     fn make_room(&mut self) {
-        let owner = |pull: &RemotePull| (pull.space, pull.user.clone(), pull.is_ended);
+        let owner = |pull: &RemotePull| {
+            (pull.space, pull.user.clone(), pull.subject.clone(), pull.is_ended)
+        };
         let mut pulls = Vec::from_iter(self.all().map(|pull| (owner(pull), pull.serial)));
         pulls.sort_unstable();
         let mut ranked = Vec::new();
@@ -240,7 +266,6 @@ impl RemotePulls {
             !pulls.is_empty()
         });
         self.bytes = self.all().map(RemotePull::bytes).sum();
-        self.ended = self.all().filter(|pull| pull.is_ended).count();
     }
 
     /// Forgets the expired pulls, if that is due.

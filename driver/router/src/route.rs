@@ -47,7 +47,7 @@ impl<'a> Addresses<&'a str> {
 #[derive(Debug, Default)]
 pub(crate) struct Route {
     pub(crate) name: String,
-    /// The other server's ID. One of 0.3.0 does not tell it.
+    /// The other server's ID. It comes with the first frames.
     pub(crate) id: Option<String>,
     pub(crate) addresses: Addresses<String>,
     /// The entries in which the other node has subscribers.

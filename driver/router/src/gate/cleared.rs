@@ -66,6 +66,8 @@ pub(super) struct Provenance<'a> {
     pub(super) cluster: ClusterId,
     /// Whether an isolated leaf connection must not get it. Upstream: `isIsolatedLeafDelivery`.
     pub(super) is_from_leaf: bool,
+    /// Whether it comes from another account, on this server or an earlier one.
+    pub(super) is_imported: bool,
     pub(super) barred_hubs: BarredHubs,
     /// Those that are barred in another account. Imports on both sides could otherwise pass it back and forth.
     pub(super) barred_after_import: BarredHubs,
@@ -91,6 +93,7 @@ impl Provenance<'_> {
         Self {
             cluster: ClusterId::default(),
             is_from_leaf: self.is_from_leaf && is_stream,
+            is_imported: true,
             barred_hubs: self.barred_after_import,
             queues: self.queues.filter(|_| is_stream),
             ..self
@@ -180,6 +183,7 @@ impl<'a> Cleared<'a> {
         Order {
             origin: self.provenance.cluster,
             is_from_leaf: self.provenance.is_from_leaf,
+            is_imported: self.provenance.is_imported,
             is_confidential: self.is_confidential,
             ..Order::new(leg)
         }

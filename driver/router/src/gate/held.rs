@@ -27,6 +27,7 @@ pub(crate) struct Held {
     envelope: OwnedEnvelope,
     is_confidential: bool,
     is_from_leaf: bool,
+    is_imported: bool,
     publisher: Option<Publisher>,
     /// The imports that it has crossed.
     passages: Vec<Passage>,
@@ -68,6 +69,7 @@ impl Held {
             envelope: OwnedEnvelope::new(&envelope, None),
             is_confidential: false,
             is_from_leaf: false,
+            is_imported: false,
             publisher: None,
             passages: Vec::new(),
             request: None,
@@ -113,6 +115,7 @@ impl Cleared<'_> {
             envelope: OwnedEnvelope::new(&self.envelope, shared),
             is_confidential: self.is_confidential,
             is_from_leaf: self.provenance.is_from_leaf,
+            is_imported: self.provenance.is_imported,
             publisher: None,
             passages: Vec::new(),
             request: self.step.and_then(|step| match step.way {
@@ -163,6 +166,7 @@ impl Gate<'_> {
         let mut message = Cleared::new(envelope, Origin::Held);
         message.is_confidential = held.is_confidential;
         message.provenance.is_from_leaf = held.is_from_leaf;
+        message.provenance.is_imported = held.is_imported;
         Ok(message)
     }
 

@@ -115,6 +115,7 @@ impl Gate<'_> {
         let provenance = Provenance {
             cluster: leaf.origin,
             is_from_leaf: true,
+            is_imported: false,
             barred_hubs: BarredHubs::None,
             barred_after_import: match (leaf.is_spoke, leaf.has_cluster_name()) {
                 (false, _) => BarredHubs::None,
@@ -275,6 +276,7 @@ impl Gate<'_> {
         let provenance = Provenance {
             cluster: order.origin,
             is_from_leaf: order.is_from_leaf || order.origin != ClusterId::default(),
+            is_imported: order.is_imported,
             // The publisher's server has its own connections to the hubs.
             barred_hubs: if order.leg == Leg::Back { BarredHubs::None } else { BarredHubs::All },
             ..Provenance::default()

@@ -44,6 +44,11 @@ impl Border {
         Self { policy, shares_api, is_system }
     }
 
+    /// The rules for what comes in.
+    pub(crate) fn inbound(&self) -> &Rules {
+        &self.policy.user.permissions.publish
+    }
+
     fn stays(&self, subject: &[u8]) -> bool {
         !self.shares_api && (subject.starts_with(API) || is_of_bucket(subject))
             || self.is_system && OF_META_GROUP.iter().any(|prefix| subject.starts_with(prefix))

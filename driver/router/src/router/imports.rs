@@ -11,7 +11,7 @@
 
 use std::mem::take;
 
-use jetwake::refusal_without_jetstream;
+use jetwake::internals::refusal_without_jetstream;
 use jetwake::subject::{AFTER_PUBLISHES, matches, needs_operator};
 use serde_json::json;
 
@@ -149,7 +149,7 @@ impl Router {
         let own_reply =
             self.subscriptions().open_request(published.reply, terms, || entered.passage());
         if let Some(sender) = sender {
-            self.connections.client_mut(sender.id).has_open_requests = true;
+            self.connections.client_mut(sender.id).has_imported = true;
         }
         let request = entered
             .with_header(&header)

@@ -102,7 +102,7 @@ impl Router {
         // A leaf's other side learns its permissions only in a handshake.
         let needs_handshake = has_changed && client.leaf.is_some();
         // The other side of a leaf connection ends a pull only if its inbox has no subscriber.
-        if needs_handshake || may_publish_otherwise && self.end_denied_remote_pulls(id, &policy) {
+        if needs_handshake || may_publish_otherwise && self.loses_remote_pull(id, &policy) {
             return self.connections.close(id, "Permissions Changed");
         }
         let client = self.connections.client_mut(id);
@@ -229,5 +229,6 @@ impl Router {
             is_meant(Some(*space)) && !is_unchanged(self.accounts.public_name(*space), name)
         });
         self.end_departures(ended);
+        self.revocations.note_check(self.connections.now());
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: JetStream gets an API request only with this router's description of its client.
 
-use jetwake::refusal_without_jetstream;
+use jetwake::internals::refusal_without_jetstream;
 use jetwake::subject::{AFTER_PUBLISHES, PULLER, is_valid_publish, needs_operator};
 
 use super::Router;

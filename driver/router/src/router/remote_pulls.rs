@@ -4,6 +4,7 @@ use super::Router;
 use crate::ConnectionId;
 use crate::envelope::{Envelope, RoutingSubject};
 use crate::frame::Frame;
+use crate::leaves::allow_any_of;
 use crate::policy::Policy;
 use crate::remote_pulls::{Notice, RemotePull, Source};
 use crate::subjects::{API, SERVICE_REPLY};
@@ -20,14 +21,13 @@ impl Router {
             return;
         };
         // Otherwise a user could stop the deliveries to a subject that it may not even read.
-        let is_own_inbox =
-            notice.inbox.starts_with(SERVICE_REPLY) || policy.allows_delivery(notice.inbox, b"");
+        let is_own_inbox = notice.inbox.starts_with(SERVICE_REPLY)
+            || allow_any_of(&policy.user.permissions.subscribe, notice.inbox);
         let (now, sender) = (self.connections.now(), self.connections.key(id));
         if is_own_inbox && !self.remote_pulls.is_known(now, &notice, sender) {
             self.broadcast(&Frame::RemotePull(notice));
             self.remote_pulls.set(now, notice, Source::Sender(sender));
             self.count_pulls();
-            self.connections.client_mut(id).has_open_requests = true;
         }
     }
 
@@ -37,20 +37,15 @@ impl Router {
         may_cross && self.table.any(space, to, |entry| !entry.leaves.is_empty())
     }
 
-    /// Ends the pulls that a client's user loses with its new policy, also those of its earlier connections.
-    /// Returns whether the client itself has certainly made one.
-    pub(super) fn end_denied_remote_pulls(&mut self, id: ConnectionId, new: &Policy) -> bool {
+    /// Whether a client has certainly made a pull that its new policy denies.
+    pub(super) fn loses_remote_pull(&self, id: ConnectionId, new: &Policy) -> bool {
         let (client, sender) = (self.connections.client(id), Some(self.connections.key(id)));
-        let is_lost = |pull: &&RemotePull| {
-            pull.space == client.space
-                && pull.user == new.user.name
+        self.remote_pulls.open().any(|pull| {
+            pull.sender() == sender
+                && pull.is_certain()
                 && client.may_publish(&pull.subject)
                 && !new.allows_publish(&pull.subject)
-        };
-        let lost = Vec::from_iter(self.remote_pulls.open().filter(is_lost).cloned());
-        let is_own = lost.iter().any(|pull| pull.is_certain() && pull.sender() == sender);
-        self.end_remote_pulls(lost);
-        is_own
+        })
     }
 
     /// Ends the pulls to a delivery's inbox that could no longer leave over the connection by which it has come.
@@ -63,7 +58,7 @@ impl Router {
     }
 
     /// Ends these pulls on all servers, and has their clients pull again.
-    pub(super) fn end_remote_pulls(&mut self, pulls: Vec<RemotePull>) {
+    fn end_remote_pulls(&mut self, pulls: Vec<RemotePull>) {
         let now = self.connections.now();
         for pull in pulls {
             let notice = Notice { is_ended: true, ..pull.notice(now) };

@@ -41,11 +41,11 @@ impl Router {
     pub(super) fn end_denied_requests(&mut self, id: ConnectionId, policy: &Policy) {
         let key = self.connections.key(id);
         let client = self.connections.client_mut(id);
-        let (space, has_open_requests) = (client.space, client.has_open_requests);
+        let (space, has_imported) = (client.space, client.has_imported);
         if let Some(puller) = client.puller.take_if(|puller| !puller.is_allowed_by(policy)) {
             self.revoke_everywhere(space, &puller);
         }
-        if has_open_requests {
+        if has_imported {
             let has_ended = |request: &&OpenRequest| {
                 request.terms.sender == Some(key)
                     && !policy.allows_publish(request.passage.published_subject())
@@ -91,7 +91,7 @@ impl Router {
         let (key, may_be_held) = (self.connections.key(id), self.has_held_messages());
         let client = self.connections.client_mut(id);
         let puller = client.puller.take();
-        let has_begun_any = puller.is_some() || client.has_open_requests || may_be_held;
+        let has_begun_any = puller.is_some() || client.has_imported || may_be_held;
         let Some(user) = client.user().filter(|_| has_begun_any) else { return };
         let (name, expires) = (user.name.as_str().into(), user.expires);
         let departure = Departure { key, space: client.space, name, expires, puller };
@@ -119,8 +119,6 @@ impl Router {
         self.holds.take_ended(|message| is_theirs(message.publisher()));
         let ended = self.replies.all().filter(|request| is_theirs(request.terms.sender));
         self.end_requests(ended.cloned().collect());
-        let ended = self.remote_pulls.open().filter(|pull| is_theirs(pull.sender()));
-        self.end_remote_pulls(ended.cloned().collect());
         self.resume_after_discard();
     }
 

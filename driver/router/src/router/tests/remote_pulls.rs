@@ -1,7 +1,7 @@
 //! Pulls over a leaf connection end with a right on this side, and deliveries leave only with a right on the other.
 
 use super::imports::Subjects;
-use super::rights::{CHANGES, PULL_AGAIN, denied};
+use super::rights::{PULL_AGAIN, denied};
 use super::*;
 use crate::SharingKind::Service;
 use crate::{Remote, ResponseType};
@@ -30,22 +30,71 @@ impl Mesh {
     }
 }
 
+/// Has a user subscribe to `r`.
+fn reader(mesh: &mut Mesh, at: usize, user: &User) -> At {
+    let client = mesh.login(at, user);
+    mesh.say(client, "SUB r 1|");
+    client
+}
+
 #[test]
-fn a_user_gets_nothing_for_a_remote_pull_whose_right_has_ended_on_any_server() {
-    for change in CHANGES {
-        for (subject, body) in PULLS {
+fn a_user_gets_the_deliveries_of_a_remote_pull_only_while_it_may_make_it() {
+    for (subject, body) in PULLS {
+        for (denial, loses_route) in [(subject, false), (subject, true), ("other", false)] {
             let mut mesh = Mesh::sharing(&Subjects::default());
             let leaf = mesh.far_side(1, &user_of("B"));
-            let client = mesh.mortal(&pull(subject, "r", body));
-            mesh.undergo(change, client, subject);
-            let again = mesh.member(1, "B", "SUB r 1|");
-            let gets = mesh.gets_from(again, leaf, "r", "C");
-            assert_eq!(gets, change.keeps_right(), "{change:?} {subject}");
+            let client = mesh.member(0, "B", &pull(subject, "r", body));
+            if loses_route {
+                mesh.routes.clear();
+            }
+            mesh.routers[0].close(client.1, "Client Closed");
+            mesh.reload(0);
+            let again = reader(&mut mesh, 1, &denied(denial));
+            assert_eq!(
+                mesh.gets_from(again, leaf, "r", "C"),
+                denial != subject,
+                "{subject} {denial}"
+            );
 
-            mesh.say(again, &pull(subject, "r", body));
-            assert!(mesh.gets_from(again, leaf, "r", "C"), "{change:?} {subject}");
+            let permitted = reader(&mut mesh, 1, &user_of("B"));
+            assert!(mesh.gets_from(permitted, leaf, "r", "C"), "{subject} {denial}");
         }
     }
+}
+
+#[test]
+fn a_lost_pull_takes_nothing_from_another_consumer_with_the_same_inbox() {
+    let mut mesh = Mesh::sharing(&Subjects::default());
+    let leaf = mesh.far_side(0, &user_of("B"));
+    mesh.member(0, "B", &pull(REMOTE, "r", ""));
+    let again = reader(&mut mesh, 0, &denied(REMOTE));
+    assert!(!mesh.gets_from(again, leaf, "r", "C"));
+    assert!(mesh.gets_from(again, leaf, "r", "D"));
+}
+
+#[test]
+fn a_pull_counts_although_only_a_queue_group_may_read_its_inbox() {
+    let [mut before, mut after] = [user_of("B"), denied(REMOTE)];
+    for user in [&mut before, &mut after] {
+        user.permissions.subscribe.allow = Some(vec!["r q".into()]);
+    }
+    let mut mesh = Mesh::sharing(&Subjects::default());
+    mesh.far_side(0, &user_of("B"));
+    let client = mesh.login(0, &before);
+    mesh.say(client, &format!("SUB r q 1|{}", pull(REMOTE, "r", "")));
+    mesh.reload(0);
+    mesh.admit(client, Some(&after));
+    assert_eq!(mesh.closed(client), Some("Permissions Changed"));
+}
+
+#[test]
+fn a_pull_is_forgotten_only_at_an_expiry_that_every_server_reads() {
+    let mut mesh = Mesh::new(1, &Limits::default(), true);
+    mesh.far_side(0, &user_of("B"));
+    mesh.member(0, "B", &pull(REMOTE, "a", r#"{"batch":9,"group":"A","expires":1}"#));
+    mesh.member(0, "B", &pull(REMOTE, "b", r#"{"batch":9,"EXPIRES":1}"#));
+    mesh.routers[0].expire(NOW + Duration::from_secs(61));
+    assert_eq!(Vec::from_iter(mesh.routers[0].remote_pulls.all().map(|pull| &pull.inbox)), ["b"]);
 }
 
 #[test]
@@ -73,14 +122,15 @@ fn an_ended_pull_takes_from_other_users_only_the_deliveries_of_its_own_consumer(
         [(REMOTE, "C", false), (REMOTE, "PUSH", true), ("next", "C", true)]
     {
         let mut mesh = Mesh::sharing(&Subjects::default());
-        let leaf = mesh.far_side(1, &user_of("B"));
-        let other = mesh.login(1, &User { name: "other".into(), ..user_of("B") });
-        mesh.say(other, "SUB r 1|");
-        let client = mesh.member(0, "B", &pull(subject, "r", "9"));
-        mesh.reload(0);
-        mesh.admit(client, None);
-        mesh.settle();
-        assert_eq!(mesh.read(other), if subject == REMOTE { PULL_AGAIN } else { "" });
+        let before = mesh.far_side(1, &user_of("B"));
+        let other = reader(&mut mesh, 1, &User { name: "other".into(), ..user_of("B") });
+        mesh.member(0, "B", &pull(subject, "r", "9"));
+        mesh.routers[1].remove(before.1);
+        let mut user = user_of("B");
+        user.permissions.subscribe.deny = vec![subject.into()];
+        let leaf = mesh.spoke_as(1, "", &user);
+        mesh.say(leaf, "LMSG r $JS.ACK.S.C.1.2.3.4.5@stored 0||");
+        assert_eq!(mesh.read(other) == PULL_AGAIN, subject == REMOTE);
         assert_eq!(mesh.gets_from(other, leaf, "r", consumer), gets, "{subject} {consumer}");
     }
 }
@@ -128,34 +178,34 @@ fn a_pull_ends_if_its_remote_gains_a_denial_also_through_an_import() {
 }
 
 #[test]
-fn a_new_route_learns_of_the_ended_pulls() {
+fn a_new_route_learns_of_the_pulls() {
     let mut mesh = Mesh::sharing(&Subjects::default());
     mesh.far_side(0, &user_of("B"));
     mesh.routes.clear();
-    let client = mesh.member(0, "B", &pull(REMOTE, "r", ""));
-    mesh.reload(0);
-    mesh.admit(client, None);
+    mesh.member(0, "B", &pull(REMOTE, "r", ""));
     mesh.link(1, 0);
-    let (leaf, again) = (mesh.far_side(1, &user_of("B")), mesh.member(1, "B", "SUB r 1|"));
+    let (leaf, again) = (mesh.far_side(1, &user_of("B")), reader(&mut mesh, 1, &denied(REMOTE)));
     assert!(!mesh.gets_from(again, leaf, "r", "C"));
 }
 
 #[test]
-fn many_pulls_of_one_user_take_bounded_memory_and_displace_none_of_another() {
+fn many_pulls_take_bounded_memory_and_displace_none_of_another_user_or_subject() {
     let mut mesh = Mesh::new(1, &Limits::default(), true);
     let leaf = mesh.far_side(0, &user_of("B"));
-    let quiet = mesh.member(0, "B", &pull(REMOTE, "r", ""));
-    let busy = mesh.login(0, &User { name: "busy".into(), ..user_of("B") });
+    mesh.member(0, "B", &pull(REMOTE, "r", ""));
     let long = "i".repeat(2000);
-    for number in 0..4000 {
-        mesh.say(busy, &pull(REMOTE, &format!("{long}{number}"), r#"{"batch":1,"expires":1000}"#));
-        mesh.read(leaf);
+    for (name, subject) in [("busy".into(), REMOTE), (user_of("B").name, "next")] {
+        let busy = mesh.login(0, &User { name, ..user_of("B") });
+        for number in 0..3000 {
+            mesh.say(
+                busy,
+                &pull(subject, &format!("{long}{number}"), r#"{"batch":2,"expires":1000}"#),
+            );
+            mesh.read(leaf);
+        }
     }
     assert!(mesh.routers[0].remote_pulls.bytes() <= 4 << 20);
-    mesh.routers[0].close(quiet.1, "Client Closed");
-    mesh.routers[0].recheck(&["B".into()], |_, _| false);
-    mesh.admit(leaf, Some(&user_of("B")));
-    let again = mesh.member(0, "B", "SUB r 1|");
+    let again = reader(&mut mesh, 0, &denied(REMOTE));
     assert!(!mesh.gets_from(again, leaf, "r", "C"));
 
     mesh.routers[0].expire(NOW + Duration::from_secs(61));
@@ -197,6 +247,71 @@ fn a_delivery_of_a_denied_subject_leaves_only_for_a_side_that_may_create_its_con
                 "{allowed} {stored} {is_dialled}"
             );
             assert_eq!(mesh.routers[0].counters().denials, u64::from(!leaves));
+        }
+    }
+}
+
+/// A user that must not see the subject `stored`.
+fn without_stored(allow: &str, deny: &str) -> User {
+    let mut user = denied(deny);
+    user.permissions.publish.allow = Some(vec![allow.into()]);
+    user.permissions.subscribe.deny = vec!["stored".into()];
+    user
+}
+
+#[test]
+fn a_denied_subject_passes_between_leaves_by_the_rights_in_the_other_domain() {
+    for (allow, deny, passes) in [
+        (">", "other", true),
+        (">", "$JS.here.API.>", true),
+        ("$JS.far.API.>", "other", true),
+        (">", "$JS.>", false),
+        ("$JS.here.API.>", "other", false),
+        ("$JS.far.API.CONSUMER.MSG.NEXT.>", "other", false),
+    ] {
+        for at in [0, 1] {
+            let mut mesh = Mesh::sharing(&Subjects::default());
+            mesh.routers.iter_mut().for_each(|router| router.identity.domain = "here".into());
+            let origin = mesh.far_side(0, &user_of("B"));
+            let leaf = mesh.spoke_as(at, "", &without_stored(allow, deny));
+            mesh.say(leaf, "LS+ r|");
+            assert_eq!(mesh.gets_from(leaf, origin, "r", "C"), passes, "{allow} {deny}");
+        }
+    }
+}
+
+#[test]
+fn a_side_that_may_only_pull_in_one_domain_gets_no_denied_subject_by_its_rights_in_others() {
+    let mut user = without_stored(">", "$JS.far.API.CONSUMER.CREATE.>");
+    user.permissions.publish.deny.push("$JS.far.API.CONSUMER.DURABLE.>".into());
+    let mut mesh = Mesh::sharing(&Subjects::default());
+    let origin = mesh.far_side(0, &user_of("B"));
+    let leaf = mesh.spoke_as(0, "", &user);
+    mesh.say(leaf, "LS+ r|");
+    assert!(!mesh.gets_from(leaf, origin, "r", "C"));
+}
+
+#[test]
+fn a_denied_subject_of_another_account_leaves_only_if_the_creation_is_imported() {
+    for (exported, imported, leaves) in
+        [("$JS.API.CONSUMER.>", "of_a.>", true), ("$JS.API.CONSUMER.MSG.NEXT.S.C", "next", false)]
+    {
+        for at in [0, 1] {
+            let mut subjects = Subjects::default();
+            subjects.link(Service, ["A", exported], ["B", imported]);
+            subjects.link(crate::SharingKind::Stream, ["A", "r"], ["B", "r"]);
+            let mut mesh = Mesh::sharing(&subjects);
+            mesh.routers.iter_mut().for_each(|router| router.identity.domain = "here".into());
+            let leaf = mesh.spoke_as(at, "", &without_stored(">", "other"));
+            mesh.say(leaf, "LS+ r|");
+            let reply = "$JS.ACK.S.C.1.2.3.4.5".into();
+            let message = ClientMessage { reply, ..message(b"stored") };
+            mesh.node_does(
+                0,
+                "A",
+                ClientCommand::Deliver { to: "r".into(), queue: "".into(), message },
+            );
+            assert_eq!(mesh.heard(leaf).contains("stored"), leaves, "{exported} {at}");
         }
     }
 }

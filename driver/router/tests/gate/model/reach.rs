@@ -457,9 +457,15 @@ impl Model {
                     any_covers(&rules.deny, without_gateway(message.shown())),
                 );
         };
-        // No leaf can create a consumer here, because the servers have no domain.
-        let is_stored_denied = any_covers(&rules.deny, without_gateway(message.shown()))
-            || any_covers(&leaf.deny_outgoing, without_gateway(message.shown()));
+        // The servers have no domain, so a leaf can create only a consumer behind another leaf.
+        let create = "$JS.far.API.CONSUMER.CREATE.S";
+        let may_create = message.crossed.is_empty()
+            && self.leaf_of(message).is_some()
+            && peer.permissions.publish.allow(create)
+            && !any_covers(&leaf.deny_incoming, create);
+        let is_stored_denied = !may_create
+            && (any_covers(&rules.deny, without_gateway(message.shown()))
+                || any_covers(&leaf.deny_outgoing, without_gateway(message.shown())));
         to != PULL
             && !self.refuses(Case::SubscribeDenied, !rules.allow(to))
             && !self.refuses(Case::LeafDenyOutgoing, any_covers(&leaf.deny_outgoing, to))
