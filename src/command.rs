@@ -41,9 +41,6 @@ pub use misuse::Misuse;
 pub use outcome::{Leadership, Outcome, Relayed, RequestError, Service, Success};
 pub use report::{Conflict, HistoryEnd, Report, Role, SettingDifference};
 
-#[doc(hidden)]
-pub use self::{CheckpointUpdate as CheckpointNews, RepairRange as Mend};
-
 /// An output of [`Node::poll`](crate::node::Node::poll).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -253,7 +250,7 @@ pub enum Command {
     Client(ClientCommand),
     /// Like [`Read`](Self::Read), but the node needs no payloads. Complete it in the same way, or
     /// with [`Event::Summaries`](crate::event::Event::Summaries). Only with
-    /// [`Options::read_summaries`](crate::options::Options::read_summaries).
+    /// [`DiskFeatures::summaries`](crate::DiskFeatures::summaries).
     ReadSummaries {
         /// The id to pass back with the result.
         id: LoadId,
@@ -268,8 +265,8 @@ pub enum Command {
         /// Stop after this many bytes, but return at least one summary or message.
         bytes: ByteCount,
     },
-    /// Keep or return a page of a stream's index. Perform these commands in order. Only after
-    /// [`Event::PageIndexes`](crate::event::Event::PageIndexes).
+    /// Keep or return a page of a stream's index. Perform these commands in order. Only with
+    /// [`DiskFeatures::pages`](crate::DiskFeatures::pages).
     Page {
         /// The group.
         group: GroupId,
@@ -281,7 +278,7 @@ pub enum Command {
     /// it with [`Event::Opened`](crate::event::Event::Opened), after all its earlier commands.
     ///
     /// The move is atomic, and must be complete before any later log write becomes durable. Data in
-    /// memory is discarded. Only after [`Event::RecoverGroups`](crate::event::Event::RecoverGroups).
+    /// memory is discarded. Only with [`DiskFeatures::sets_aside`](crate::DiskFeatures::sets_aside).
     SetAside(GroupId),
     /// Return the result of an [`Event::Relay`](crate::event::Event::Relay).
     Relayed {
@@ -333,8 +330,8 @@ pub enum Command {
     },
     /// Copy the last messages of a closed stream to a group that is set aside, and then remove them. The
     /// store's mark then ends at `after`, with no `last_time`, and no saved index stays valid. That must
-    /// be complete before any later log write becomes durable. No event completes it. Only after
-    /// [`Event::CutStreams`](crate::event::Event::CutStreams).
+    /// be complete before any later log write becomes durable. No event completes it. Only with
+    /// [`DiskFeatures::generations`](crate::DiskFeatures::generations).
     CutStream {
         /// The group.
         name: GroupName,
@@ -367,7 +364,7 @@ pub enum PageOperation {
     /// Discard all pages of the group, and its saved index.
     Forget,
     /// Keep these bytes for the next start, together with the group's pages as they are now. A driver may
-    /// lose them. Only after [`Event::SaveIndexes`](crate::event::Event::SaveIndexes).
+    /// lose them.
     ///
     /// They are void if the store loses an earlier change, and after [`StoreChange::Clear`] or
     /// a [repair](RepairRange). They contain subjects, so an erasure must overwrite them too.

@@ -11,7 +11,6 @@ use crate::ids::{
     ByteCount, CheckpointId, GroupId, Index, LoadId, PeerId, RequestId, Sequence, StoreId, WriteId,
 };
 use crate::ledger::Part;
-use crate::options::{Options, Sharding};
 use crate::subject::Subject;
 use crate::time::Duration;
 
@@ -33,22 +32,11 @@ pub use request::{ConsumerAction, Query, Request};
 pub(crate) use routed::Call;
 pub use routed::{GroupChange, GroupPlacement, Routed};
 
-#[doc(hidden)]
-pub use self::{RecoveryStatus as Standing, StateMachineEvent as MachineSays};
-
 /// An input to [`Node::handle`](crate::node::Node::handle).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Event {
-    /// The driver opened a group's disk. Send it once for each configured group and once for each
-    /// [`Command::OpenGroup`](crate::command::Command::OpenGroup), before any message, request or
-    /// disk event for that group.
-    Opened {
-        /// The group whose files were opened.
-        group: GroupId,
-        /// The contents of the disk.
-        disk: Opened,
-    },
+    // Peers
     /// A message arrived on a subject that the node subscribes to.
     Received {
         /// The sender, if the transport knows it. A TLS certificate identifies the sender; a NATS
@@ -66,17 +54,46 @@ pub enum Event {
     Connected(PeerId),
     /// The transport lost its connection to this peer.
     Disconnected(PeerId),
-    /// A client sent a request. The node responds exactly once, with a
-    /// [`Command::Answer`](crate::command::Command::Answer) that has the same id.
+    /// A peer's host has refused a connection, so that peer is not running.
     ///
-    /// A new driver uses [`Submit`](Self::Submit), whose response is typed.
-    Request {
-        /// The id that the driver chose for the request.
-        id: RequestId,
-        /// The target group.
+    /// With [generations](crate::DiskFeatures::generations), a node that starts helps to elect no leader until it has
+    /// heard each member, for at most three heartbeat intervals. This ends the wait for one member.
+    ConnectionRefused(PeerId),
+    /// A server announced its capabilities, as nats-server does in its status messages. A server
+    /// that announces nothing is assumed to support every format.
+    Announced {
+        /// The server.
+        peer: PeerId,
+        /// Whether it reads stream snapshots in the binary format of nats-server 2.10 and later.
+        binary_snapshots: bool,
+    },
+    /// A server reported its tags and resources, as nats-server does in its status messages. The
+    /// meta leader uses them for placement.
+    ///
+    /// A member of the meta group without a report is assumed to have capacity and no tags. Reports
+    /// of non-members are ignored. The meta group detects offline servers by itself.
+    #[doc(alias = "ServerReported")]
+    ServerTold {
+        /// The server.
+        peer: PeerId,
+        /// Its report.
+        server: Box<Server>,
+    },
+
+    // The disk
+    /// The disk's record: the bytes of the last
+    /// [`Command::StoreGenerations`](crate::command::Command::StoreGenerations), or none for a new disk.
+    /// A disk with [generations](crate::DiskFeatures::generations) sends it before the first
+    /// [`Event::Opened`]. A group that opens earlier halts.
+    Generations(Bytes),
+    /// The driver opened a group's disk. Send it once for each configured group and once for each
+    /// [`Command::OpenGroup`](crate::command::Command::OpenGroup), before any message, request or
+    /// disk event for that group.
+    Opened {
+        /// The group whose files were opened.
         group: GroupId,
-        /// The request.
-        request: Request,
+        /// The contents of the disk.
+        disk: Opened,
     },
     /// Every log write up to this id, in all groups, is durable: it was fsynced and survives a
     /// power failure intact.
@@ -84,6 +101,10 @@ pub enum Event {
         /// The last durable write.
         through: WriteId,
     },
+    /// Like [`Written`](Self::Written), for one write that has overtaken those of other groups. The
+    /// earlier writes of its own group must have been reported. A group in memory thus need not wait
+    /// for a disk.
+    WrittenAhead(WriteId),
     /// A log write failed. The node relies neither on this write nor on later writes of its group.
     WriteFailed {
         /// The group.
@@ -99,6 +120,8 @@ pub enum Event {
         /// The last completed write.
         through: StoreId,
     },
+    /// The same for [`Stored`](Self::Stored).
+    StoredAhead(StoreId),
     /// Every store write of the group up to this id is durable. Completes
     /// [`Command::SyncStore`](crate::command::Command::SyncStore).
     StoreSynced {
@@ -122,6 +145,14 @@ pub enum Event {
         /// The records, in order.
         records: Vec<Bytes>,
     },
+    /// Completes [`Command::LoadSnapshot`](crate::command::Command::LoadSnapshot) with a chunk of
+    /// the file, starting at the requested offset.
+    SnapshotLoaded {
+        /// The id of the command.
+        load: LoadId,
+        /// The requested number of bytes; fewer only at the end of the file.
+        part: Bytes,
+    },
     /// Completes [`Command::Read`](crate::command::Command::Read) with messages in sequence order.
     /// If the result covers only part of the range, `next` is set.
     Read {
@@ -132,6 +163,39 @@ pub enum Event {
         /// The first sequence that this result does not cover; `None` if it covers the whole range.
         next: Option<Sequence>,
     },
+    /// Completes [`Command::ReadSummaries`](crate::command::Command::ReadSummaries).
+    Summaries {
+        /// The id of the command.
+        load: LoadId,
+        /// The summaries of the covered range, in sequence order.
+        summaries: Vec<StoredSummary>,
+        /// As in [`Read`](Self::Read).
+        next: Option<Sequence>,
+    },
+    /// Completes a [`Command::Read`](crate::command::Command::Read) whose range starts with
+    /// messages that are corrupt in the store.
+    MessagesLost {
+        /// The id of the command.
+        load: LoadId,
+        /// The affected messages.
+        lost: LostMessages,
+    },
+    /// Completes [`PageOperation::Read`](crate::command::PageOperation::Read).
+    PageRead {
+        /// The id of the read.
+        load: LoadId,
+        /// The bytes that were written.
+        page: Bytes,
+    },
+    /// Completes [`PageOperation::Load`](crate::command::PageOperation::Load).
+    IndexLoaded {
+        /// The id of the operation.
+        load: LoadId,
+        /// The bytes that were saved, or none.
+        index: Bytes,
+        /// The messages that the store has now: ascending, inclusive ranges. Unused without `index`.
+        live: Vec<(Sequence, Sequence)>,
+    },
     /// A load or read failed.
     LoadFailed {
         /// The id of the command.
@@ -139,6 +203,32 @@ pub enum Event {
         /// The cause.
         failure: Failure,
     },
+    /// Completes [`Command::StoreGenerations`](crate::command::Command::StoreGenerations).
+    GenerationsStored,
+    /// Completes [`Command::ListCopies`](crate::command::Command::ListCopies).
+    Copies(Vec<AsideCopy>),
+    /// The disk found corrupt data that no command had asked for. The node repairs it.
+    Corrupt {
+        /// The group.
+        group: GroupId,
+        /// The part and its location.
+        damaged: Damaged,
+    },
+    /// The disk asks for a snapshot of a group, so that its log is compacted although it has not
+    /// reached [`Limits::log_before_snapshot`](crate::limits::Limits::log_before_snapshot). The log
+    /// holds erased messages, or the space of removed ones. The node takes the snapshot as soon as
+    /// it can.
+    CompactLog(GroupId),
+    /// The disk is nearly full (`true`), or has room again (`false`). While it is full, the streams
+    /// that this node leads refuse publishes, and its replicas fetch no messages. Other writes go
+    /// on, so that a purge can free space.
+    DiskFull(bool),
+    /// The disk has used up most of the room that was left at [`DiskFull`](Self::DiskFull) (`true`),
+    /// or no longer has (`false`). Meanwhile this node's followers leave new messages to the other
+    /// members of their streams.
+    DiskExhausted(bool),
+
+    // State machines
     /// The state machine of a plain group has applied records, or a snapshot.
     Applied {
         /// The group.
@@ -158,16 +248,6 @@ pub enum Event {
         /// [`Command::ApplySnapshot`](crate::command::Command::ApplySnapshot).
         data: Bytes,
     },
-    /// The time returned by [`Node::deadline`](crate::node::Node::deadline) has been reached.
-    DeadlineReached,
-    /// A server announced its capabilities, as nats-server does in its status messages. A server
-    /// that announces nothing is assumed to support every format.
-    Announced {
-        /// The server.
-        peer: PeerId,
-        /// Whether it reads stream snapshots in the binary format of nats-server 2.10 and later.
-        binary_snapshots: bool,
-    },
     /// Any other event from the state machine of a plain group.
     #[doc(alias = "StateMachine")]
     Machine {
@@ -176,86 +256,20 @@ pub enum Event {
         /// The event.
         says: StateMachineEvent,
     },
-    /// A server reported its tags and resources, as nats-server does in its status messages. The
-    /// meta leader uses them for placement.
+
+    // Clients
+    /// A client sent a request. The node responds exactly once, with a
+    /// [`Command::Answer`](crate::command::Command::Answer) that has the same id.
     ///
-    /// A member of the meta group without a report is assumed to have capacity and no tags. Reports
-    /// of non-members are ignored. The meta group detects offline servers by itself.
-    #[doc(alias = "ServerReported")]
-    ServerTold {
-        /// The server.
-        peer: PeerId,
-        /// Its report.
-        server: Box<Server>,
-    },
-    /// Completes a [`Command::Read`](crate::command::Command::Read) whose range starts with
-    /// messages that are corrupt in the store.
-    MessagesLost {
-        /// The id of the command.
-        load: LoadId,
-        /// The affected messages.
-        lost: LostMessages,
-    },
-    /// The group's stream was created elsewhere, and its replicas request catchups on this subject.
-    /// Send it before [`Event::Opened`]. By default, the subject is derived from the group's name.
-    Assigned {
-        /// The group.
+    /// A new driver uses [`Submit`](Self::Submit), whose response is typed.
+    Request {
+        /// The id that the driver chose for the request.
+        id: RequestId,
+        /// The target group.
         group: GroupId,
-        /// The subject, such as `$JSC.SYNC.abcdefgh`.
-        sync: Subject,
+        /// The request.
+        request: Request,
     },
-    /// Completes [`Command::LoadSnapshot`](crate::command::Command::LoadSnapshot) with a chunk of
-    /// the file, starting at the requested offset.
-    SnapshotLoaded {
-        /// The id of the command.
-        load: LoadId,
-        /// The requested number of bytes; fewer only at the end of the file.
-        part: Bytes,
-    },
-    /// The group's stream is configured from the settings of its members, which are all jetwake
-    /// nodes. A member may start with different settings: the configuration in the log applies, and
-    /// the leader writes its own settings to the log.
-    ///
-    /// Send it before [`Event::Opened`]. Without it, the log holds no configuration, unless the
-    /// meta group assigned the stream.
-    ConfigurationLogged {
-        /// The group.
-        group: GroupId,
-    },
-    /// Every member of this group is a jetwake node that is configured from its own settings, and
-    /// not by a meta group. Send it before [`Event::Opened`], in place of
-    /// [`Event::ConfigurationLogged`]. In such a group:
-    ///
-    /// * a stream's configuration takes effect only once a majority of the members has it, and
-    ///   differences are reported
-    ///   ([`Report::SettingDiffers`](crate::command::Report::SettingDiffers));
-    /// * a new server can be added while a minority of the members is down;
-    /// * a server becomes a member of a stream only once it has all messages;
-    /// * `num_replicas` is the number of members, and a server that is not a member refuses reads.
-    ///
-    /// If this is the meta group, the rule on new members also applies to the streams that it
-    /// assigns, and a new group elects its first leader without waiting for a timeout.
-    ///
-    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
-    SelfManaged {
-        /// The group.
-        group: GroupId,
-    },
-    /// The names of the cluster's servers. Responses then show these names instead of peer ids,
-    /// also for servers that joined a group later. Send it again when the servers change.
-    ServersNamed(Vec<String>),
-    /// The wall clock was set back, and is now behind the monotonic time that the driver passes to
-    /// the node. Until the next such event, the node subtracts the difference for message
-    /// timestamps and for everything that it compares with them. Timers are not affected. Send it
-    /// after a step forward too, so that the step does not count as a consumer's inactivity.
-    WallClockBehind {
-        /// The whole difference, not the change since the last event. Zero when a node starts.
-        by: Duration,
-    },
-    /// Sets the node's options. Send it before the first [`Event::Opened`].
-    ///
-    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
-    Options(Box<Options>),
     /// Like [`Request`](Self::Request), but the node responds with a typed
     /// [`Command::Outcome`](crate::command::Command::Outcome), exactly once. A driver may use both
     /// events.
@@ -267,108 +281,8 @@ pub enum Event {
         /// The request.
         request: Request,
     },
-    /// An event from the NATS connection on which the node serves clients.
-    Client(ClientEvent),
-    /// The disk is nearly full (`true`), or has room again (`false`). While it is full, the streams
-    /// that this node leads refuse publishes, and its replicas fetch no messages. Other writes go
-    /// on, so that a purge can free space.
-    DiskFull(bool),
-    /// The disk asks for a snapshot of a group, so that its log is compacted although it has not
-    /// reached [`Limits::log_before_snapshot`](crate::limits::Limits::log_before_snapshot). The log
-    /// holds erased messages, or the space of removed ones. The node takes the snapshot as soon as
-    /// it can.
-    CompactLog(GroupId),
-    /// Completes [`Command::ReadSummaries`](crate::command::Command::ReadSummaries).
-    Summaries {
-        /// The id of the command.
-        load: LoadId,
-        /// The summaries of the covered range, in sequence order.
-        summaries: Vec<StoredSummary>,
-        /// As in [`Read`](Self::Read).
-        next: Option<Sequence>,
-    },
-    /// The disk found corrupt data that no command had asked for. The node repairs it.
-    Corrupt {
-        /// The group.
-        group: GroupId,
-        /// The part and its location.
-        damaged: Damaged,
-    },
-    /// The disk has used up most of the room that was left at [`DiskFull`](Self::DiskFull) (`true`),
-    /// or no longer has (`false`). Meanwhile this node's followers leave new messages to the other
-    /// members of their streams.
-    DiskExhausted(bool),
-    /// Makes the node exchange heartbeats with each peer, which stand for all groups that they share.
-    /// Followers then replace a leader that hangs without waiting for the election timeout, and idle
-    /// groups sleep: they send nothing and run no timer. A group with a member that did not get this
-    /// event stays awake. Send it before the first [`Event::Opened`].
-    ///
-    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
-    WatchPeers {
-        /// The time without a message after which a peer is suspected; at most `election_max` and
-        /// `lost_quorum`. See [`Timers::peer_silence`](crate::limits::Timers::peer_silence).
-        silence: Duration,
-    },
-    /// Sets the size of one step of a long operation, in visits of a message or subject. The removal
-    /// of a message counts as four. Smaller steps delay other events less, and make the operation
-    /// take longer. The members of a group may use different sizes. Default: 4,096.
-    WorkPerStep(u32),
-    /// Lets the streams in files pass the index of their old messages to the driver, with
-    /// [`Command::Page`](crate::command::Command::Page). The members of a group may differ in this.
-    ///
-    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
-    PageIndexes {
-        /// The number of messages whose index each stream keeps in memory.
-        resident: u64,
-    },
-    /// Completes [`PageOperation::Read`](crate::command::PageOperation::Read).
-    PageRead {
-        /// The id of the read.
-        load: LoadId,
-        /// The bytes that were written.
-        page: Bytes,
-    },
-    /// Lets the groups that cannot elect a leader compare their replicas. Such a group goes on by
-    /// itself where that is safe, and otherwise after a [`Request::Rescue`]. This applies to
-    /// [self-managed](Self::SelfManaged) groups and to those that such a meta group assigns, and needs
-    /// [`Options::repair_logs`]. The driver must perform
-    /// [`Command::SetAside`](crate::command::Command::SetAside). Send it before the first
-    /// [`Event::Opened`].
-    ///
-    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
-    RecoverGroups,
-    /// Makes the node judge its own fitness and exchange it with its peers. An
-    /// [unfit](crate::status::Unfit) server hands its groups over to fitter members, and ranks last in
-    /// placement. With a [self-managed](Self::SelfManaged) meta group, the servers also grant each
-    /// other the leases that keep a deleted stream from serving beside its successor. Send it right
-    /// after [`WatchPeers`](Self::WatchPeers), without which it has no effect.
-    ///
-    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
-    WatchFitness,
-    /// The server will stop soon, and is unfit from now on. Needs [`WatchFitness`](Self::WatchFitness).
-    LameDuck,
-    /// The server stops once the next commands are performed, and its peers count it as offline.
-    /// Needs [`WatchFitness`](Self::WatchFitness).
-    Stopping,
-    /// Lets the node emit [`StoreChange::EraseRanges`](crate::command::StoreChange::EraseRanges), so that
-    /// an erasure also reaches a replica that learns of the deletion from a snapshot.
-    ///
-    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
-    EraseRanges,
-    /// Like [`Written`](Self::Written), for one write that has overtaken those of other groups. The
-    /// earlier writes of its own group must have been reported. A group in memory thus need not wait
-    /// for a disk.
-    WrittenAhead(WriteId),
-    /// The same for [`Stored`](Self::Stored).
-    StoredAhead(StoreId),
-    /// Lets the node perform the tasks that other servers [relay](Self::Relay) to it. The state machines
-    /// must perform [`Command::Serve`](crate::command::Command::Serve).
-    ///
-    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
-    StartRelay,
     /// Has a group's leader perform a task at most once, on this server or another. The node responds
     /// exactly once and within `lost_quorum`, with [`Command::Relayed`](crate::command::Command::Relayed).
-    /// It implies [`StartRelay`](Self::StartRelay).
     Relay {
         /// The id that the driver chose.
         id: RequestId,
@@ -379,6 +293,26 @@ pub enum Event {
     },
     /// Ends the wait for a relayed task, so that a pull takes no further message.
     CancelRelay(RequestId),
+    /// An event from the NATS connection on which the node serves clients.
+    Client(ClientEvent),
+
+    // Control
+    /// The time returned by [`Node::deadline`](crate::node::Node::deadline) has been reached.
+    DeadlineReached,
+    /// The wall clock was set back, and is now behind the monotonic time that the driver passes to
+    /// the node. Until the next such event, the node subtracts the difference for message
+    /// timestamps and for everything that it compares with them. Timers are not affected. Send it
+    /// after a step forward too, so that the step does not count as a consumer's inactivity.
+    WallClockBehind {
+        /// The whole difference, not the change since the last event. Zero when a node starts.
+        by: Duration,
+    },
+    /// The names of the cluster's servers. Responses then show these names instead of peer ids,
+    /// also for servers that joined a group later. Send it again when the servers change.
+    ServersNamed(Vec<String>),
+    /// The servers that an operator has removed from the meta group. One that has missed its removal
+    /// would otherwise join again after a rescue.
+    ServersRemoved(Vec<String>),
     /// Replaces the configured members of the meta group, for a driver that learns them from other
     /// servers. It has no effect after the group's [`Opened`](Self::Opened).
     MetaMembers {
@@ -388,79 +322,24 @@ pub enum Event {
         /// lost no vote, so a quorum can elect a leader without the other members.
         is_new: bool,
     },
-    /// The servers that an operator has removed from the meta group. One that has missed its removal
-    /// would otherwise join again after a rescue.
-    ServersRemoved(Vec<String>),
-    /// Divides the assigned streams among shards, which [`poll_with`](crate::node::Node::poll_with)
-    /// can run on several threads. It must be the first event, and has no effect without a meta group.
-    ///
-    /// With several shards, the node's queries reflect an event only once its commands have been polled.
-    ///
-    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
-    Shards(Sharding),
-    /// Lets the streams with [pages](Self::PageIndexes) save their index, so that a start reads only the
-    /// later messages. The members of a group may differ in this.
-    ///
-    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
-    SaveIndexes,
-    /// Completes [`PageOperation::Load`](crate::command::PageOperation::Load).
-    IndexLoaded {
-        /// The id of the operation.
-        load: LoadId,
-        /// The bytes that were saved, or none.
-        index: Bytes,
-        /// The messages that the store has now: ascending, inclusive ranges. Unused without `index`.
-        live: Vec<(Sequence, Sequence)>,
-    },
-    /// Lets the node and its peers notice a disk that was restored or copied. It has the bytes of the last
-    /// [`Command::StoreGenerations`](crate::command::Command::StoreGenerations), or none for a new disk.
-    /// Send it after [`RecoverGroups`](Self::RecoverGroups) and [`WatchPeers`](Self::WatchPeers), and before
-    /// the first [`Event::Opened`].
-    ///
-    /// It also allows the commands with which the node brings replicas back: `ListCopies`, `Reinstate`,
-    /// `Reopen`, `SetAsideIfWritten` and `SetAsideUnassigned`.
-    ///
-    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
-    Generations(Bytes),
-    /// Completes [`Command::StoreGenerations`](crate::command::Command::StoreGenerations).
-    GenerationsStored,
-    /// Completes [`Command::ListCopies`](crate::command::Command::ListCopies).
-    Copies(Vec<AsideCopy>),
-    /// Lets the node size its windows by the measured round trips and fsyncs, and keep only the log
-    /// records in memory that it still needs. Send it before the first [`Event::Opened`].
-    ///
-    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
-    Adapt {
-        /// The memory of the whole process, which the node's [ledger](crate::ledger) divides.
-        /// [`MemoryUse`](crate::status::MemoryUse) shows the parts.
-        memory_budget: Option<ByteCount>,
-    },
-    /// A peer's host has refused a connection, so that peer is not running.
-    ///
-    /// With [`Generations`](Self::Generations), a node that starts helps to elect no leader until it has
-    /// heard each member, for at most three heartbeat intervals. This ends the wait for one member.
-    ConnectionRefused(PeerId),
-    /// Allows [`Command::CutStream`](crate::command::Command::CutStream), with which a mirror follows an
-    /// origin that went back. Without it, such a mirror stops. It needs [`Generations`](Self::Generations).
-    ///
-    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
-    CutStreams,
     /// What the driver now holds for one part of the [ledger](crate::ledger), such as the process itself.
     Holds(Part, ByteCount),
+    /// The server will stop soon. It is [unfit](crate::status::Unfit) from now on, and so hands its groups over.
+    LameDuck,
+    /// The server stops once the next commands are performed, and its peers count it as offline.
+    Stopping,
 }
 
 /// The number of client sessions at which a new one evicts the least recently used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionCapacity {
     pub(crate) sessions: u64,
-    /// Whether replicas may run release 0.2.0, which cannot read the capacity from the log.
-    pub(crate) has_old_replicas: bool,
 }
 
 impl SessionCapacity {
     /// Room for this many sessions, and at least for one.
     pub const fn new(sessions: usize) -> Self {
-        Self { sessions: sessions as u64, has_old_replicas: false }
+        Self { sessions: sessions as u64 }
     }
 }
 
@@ -511,20 +390,13 @@ pub enum StateMachineEvent {
         /// The bytes of dispatched records that are not processed yet, at which the node stops
         /// dispatching.
         window: ByteCount,
-    },
-    /// The state machine cannot continue, for this reason. Its member halts until the node restarts.
-    Failed(String),
-    /// Like [`Started`](Self::Started), for a state machine that knows its group or has sessions.
-    StartedAs {
-        /// As in `Started`.
-        applied: Index,
-        /// As in `Started`.
-        window: ByteCount,
         /// The XXH3 hash of the name of the group that the state belongs to. Any other group halts.
         identity: Option<u64>,
         /// The capacity that this member, as the leader, logs with each new session.
         sessions: Option<SessionCapacity>,
     },
+    /// The state machine cannot continue, for this reason. Its member halts until the node restarts.
+    Failed(String),
     /// Completes [`Command::Serve`](crate::command::Command::Serve).
     Served {
         /// The id of the command.

@@ -31,7 +31,6 @@ use crate::ids::{GroupId, GroupName, Index, PeerId, RequestId, Term};
 use crate::internal::cluster_facts::ClusterFacts;
 use crate::internal::contacts::Contacts;
 use crate::internal::fitness::Fitness;
-use crate::internal::outdated::Outdated;
 use crate::options::{ConfiguredStream, ServerOptions};
 use crate::raft::Members;
 use crate::sorted::{SortedMap, SortedSet};
@@ -192,7 +191,6 @@ pub(crate) struct LateDeletions {
 pub(crate) struct ClusterView {
     pub(crate) peers: BTreeMap<PeerId, String>,
     pub(crate) facts: ClusterFacts,
-    pub(crate) outdated: Outdated,
     pub(crate) meta: Option<MetaStatus>,
 }
 

@@ -106,7 +106,7 @@
 //!
 //! let mut machines = [Adapter::new(text, Text(Vec::new()), &config.limits)];
 //! let mut disk = MemoryDisk::new();
-//! disk.start(&config); // queues `Event::Opened`, with `RecoveryStatus::Unknown` for a new disk
+//! disk.start(&config); // queues `Event::Generations`, and `Event::Opened` for each group
 //! let mut now = Time::ZERO;
 //! let mut node = Node::start(now, config, &Setup::default())?;
 //! node.handle(now, machines[0].started(ByteCount::new(4 << 20)));
@@ -193,6 +193,8 @@ mod generate;
 mod groups;
 pub mod ids;
 mod internal;
+#[doc(hidden)]
+pub mod internals;
 mod jetstream;
 pub mod ledger;
 pub mod limits;
@@ -228,7 +230,7 @@ pub use crate::{
     ids::{GroupId, GroupName, RequestId},
     limits::{Limits, Timers},
     node::{Node, Setup},
-    options::Options,
+    options::{DiskFeatures, Options},
     time::Time,
 };
 
@@ -236,5 +238,3 @@ pub use crate::{
 pub use internal::filter_tree::FilterTree;
 #[doc(hidden)]
 pub use internal::{budget, context, outbox, pace, random, sorted, usage};
-#[doc(hidden)]
-pub use jetstream::refusal_without_jetstream;

@@ -22,7 +22,7 @@ pub struct Limits {
     /// The wire format allows at most 65,535.
     pub append_entry_entries: u16,
     /// Maximum uncommitted append entries. At the limit, the leader waits and batches proposals
-    /// into larger ones. After [`Event::Adapt`](crate::Event::Adapt), it sends full ones within a
+    /// into larger ones. It sends full ones within a
     /// window of up to half of [`follower_unwritten`](Self::follower_unwritten).
     pub append_entries_in_flight: usize,
     /// Maximum bytes of queued proposals per group. A proposal that would exceed it is rejected
@@ -269,7 +269,7 @@ const MAX_STALL_DOUBLINGS: u32 = 4;
 
 impl Timers {
     /// The silence that the `jetwake` program passes with
-    /// [`Event::WatchPeers`](crate::event::Event::WatchPeers): three eighths of `election_min`, and at
+    /// [`Setup::silence`](crate::Setup::silence): three eighths of `election_min`, and at
     /// least 1.5 s, so that a busy machine's scheduling delays cause no election.
     pub fn peer_silence(&self) -> Duration {
         (self.election_min / 8 * 3).max(Duration::from_millis(1500))

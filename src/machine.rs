@@ -111,7 +111,7 @@ pub trait StateMachine {
     }
 }
 
-/// The `identity` of [`StartedAs`](crate::event::StateMachineEvent::StartedAs).
+/// The `identity` of [`Started`](crate::event::StateMachineEvent::Started).
 pub(crate) fn identity_of(group: &GroupName) -> u64 {
     twox_hash::XxHash3_64::oneshot(group.as_str().as_bytes())
 }

@@ -109,9 +109,10 @@ impl MemoryDisk {
     }
 
     /// Prepares the disk for a new node: [closes all groups](Self::restart), opens the configured
-    /// ones, and queues their [`Event::Opened`].
+    /// ones, and queues [`Event::Generations`] and their [`Event::Opened`].
     pub fn start(&mut self, config: &Config) {
         self.restart();
+        self.events.push_back(Event::Generations(self.generations()));
         for (group, config) in (0..).map(GroupId).zip(&config.groups) {
             let disk = self.open(group, &config.name);
             self.events.push_back(Event::Opened { group, disk });
@@ -256,7 +257,7 @@ impl MemoryDisk {
     /// Marks the disk of a stopped node as restored from a snapshot.
     pub fn declare_restore(&mut self, declaration: DeclaredRestore) {
         for data in self.groups.values_mut() {
-            let stored = data.log.current().recovery.clone().unwrap_or_default();
+            let stored = data.log.current().recovery.clone().unwrap_or(RecoveryStatus::Whole);
             data.log.write(LogChange::Standing(declaration.status(stored)));
             data.log.sync(usize::MAX);
         }

@@ -8,13 +8,12 @@
 //! * [`Node::poll`] returns the next command. Once the queued commands are drained, it batches each
 //!   group's new proposals into an append entry, so a driver that handles all ready events before
 //!   polling gets larger batches.
-//! * [`Node::poll_with`] does the same, and lends the node's [shards](Event::Shards) to other threads.
+//! * [`Node::poll_with`] does the same, and lends the node's [shards](Setup::sharding) to other threads.
 //! * [`Node::deadline`] returns when to send [`Event::DeadlineReached`].
 //! * [`Node::status`], [`Node::health`] and [`Node::check_invariants`] are read-only.
 
 #[doc(hidden)]
 pub mod addresses;
-mod compat;
 mod contract;
 #[doc(hidden)]
 pub mod formation;
@@ -30,9 +29,8 @@ mod setup;
 mod validate_config;
 
 use alloc::collections::VecDeque;
-use alloc::string::ToString;
 
-use crate::command::{Command, Report, RequestError};
+use crate::command::{Command, RequestError};
 use crate::config::{Config, ConfigError};
 use crate::coordinator::{Coordinator, Share};
 use crate::event::Event;
@@ -48,10 +46,8 @@ use crate::wake::earliest;
 pub use crate::internal::client_link::ClientCounters;
 pub use crate::pool::{Executor, Job};
 pub use crate::wake::Wake;
-#[doc(hidden)]
-pub use compat::Unsound;
 pub use queries::InvariantViolation;
-pub use setup::Setup;
+pub use setup::{Setup, SharedGroup};
 
 /// One server's replicas of all its Raft groups. See the [module documentation](self) for the
 /// contract.
@@ -64,27 +60,17 @@ pub struct Node {
 }
 
 impl Node {
-    /// Creates a node that behaves like the `jetwake` program. Each configured group starts when its
-    /// [`Event::Opened`] arrives.
+    /// Creates a node. Each configured group starts when its [`Event::Opened`] arrives.
     ///
     /// # Errors
     /// [`ConfigError`] names the first invalid field.
     pub fn start(now: Time, config: Config, setup: &Setup) -> Result<Self, ConfigError> {
-        crate::pool::check(setup.sharding)?;
-        let mut node = Self::new(config)?;
-        setup.events(node.config()).into_iter().for_each(|event| node.handle(now, event));
-        Ok(node)
-    }
-
-    /// Like [`start`](Self::start), with every option off, as a trace or a driver for the first release
-    /// needs it. Such a node fails over slowly, and adds no member while another is down.
-    ///
-    /// # Errors
-    /// [`ConfigError`] names the first invalid field.
-    pub fn new(config: Config) -> Result<Self, ConfigError> {
-        validate_config::check(&config)?;
-        let coordinator = OpaqueBox::new(Coordinator::new(config.clone()));
-        let mut node = Self { coordinator, pool: Pool::new(config), commands: VecDeque::new() };
+        config.validate()?;
+        setup.check(&config)?;
+        let coordinator = OpaqueBox::new(Coordinator::new(now, config.clone(), setup));
+        let pool = Pool::new(now, config, setup);
+        let mut node = Self { coordinator, pool, commands: VecDeque::new() };
+        node.coordinate(Coordinator::start);
         node.exchange();
         Ok(node)
     }
@@ -95,12 +81,6 @@ impl Node {
     /// previous event's time. An event that breaks the contract causes a
     /// [`Report::Misuse`].
     pub fn handle(&mut self, now: Time, mut event: Event) {
-        if let Event::Shards(sharding) = event
-            && let Err(error) = self.pool.divide(sharding)
-        {
-            let report = Report::Refused { from: None, why: error.to_string() };
-            self.commands.push_back(Command::Report { group: None, report });
-        }
         self.pool.home.groups.set_time(now);
         self.coordinator.host.groups.set_time(now);
         if !self.admit(&mut event) {
@@ -144,7 +124,7 @@ impl Node {
         self.poll_with(&mut Inline)
     }
 
-    /// Like [`poll`](Self::poll), and with the same result. The executor runs the [shards](Event::Shards)
+    /// Like [`poll`](Self::poll), and with the same result. The executor runs the [shards](Setup::sharding)
     /// that have work, if the node has several.
     ///
     /// # Panics
@@ -152,7 +132,7 @@ impl Node {
     pub fn poll_with(&mut self, executor: &mut dyn Executor) -> Option<Command> {
         while self.commands.is_empty() {
             let home = &mut self.pool.home;
-            home.relay.iter_mut().for_each(|it| it.intercept(&mut home.groups));
+            home.relay.intercept(&mut home.groups);
             if !home.groups.out.is_empty() {
                 break;
             } else if self.coordinator.is_due() {
@@ -165,7 +145,12 @@ impl Node {
         // A command is large, so it stays in its queue until the driver gets it.
         let Groups { out, now, .. } = &mut self.pool.home.groups;
         let queue = if self.commands.is_empty() { &mut out.commands } else { &mut self.commands };
-        let command = queue.front()?;
+        let command = queue.front_mut()?;
+        if !self.coordinator.older_peers.is_empty()
+            && let Command::Send { to, .. } = command
+        {
+            self.coordinator.older_peers.exclude_from(&self.coordinator.host.groups, to);
+        }
         self.coordinator.ledger.issued(command, *now);
         if let Command::Outcome { id, group, outcome: Err(RequestError::NotLeader { .. }) } =
             *command
@@ -244,7 +229,12 @@ impl Node {
 /// Passes a peer's message to the part that subscribes to it.
 #[inline]
 fn deliver(node: &mut Node, message: PeerMessage) {
-    message.from.into_iter().for_each(|peer| node.coordinator.note_message(peer));
+    if node.coordinator.older_peers.drops(&message) {
+        return;
+    }
+    if let Some(peer) = message.from {
+        node.coordinator.note_message(peer);
+    }
     if let Some(message) = node.pool.receive(message) {
         node.coordinate_in_turn(|coordinator| coordinator.receive(message));
     }

@@ -1,4 +1,4 @@
-//! Optional behaviour and further limits of a node.
+//! A node's service to clients, its further limits, and the features of its disk.
 
 use core::num::NonZeroUsize;
 
@@ -7,17 +7,18 @@ use serde::{Deserialize, Serialize};
 use crate::time::Duration;
 
 mod clients;
+mod disk;
 mod quotas;
 mod server;
 mod sharding;
 
 pub use clients::{AccountOptions, ClientOptions, ConfiguredStream};
+pub use disk::DiskFeatures;
 pub use quotas::{AccountQuota, Quotas, ServerLimits, StorageQuota, Tier};
 pub use server::ServerOptions;
 pub use sharding::Sharding;
 
-/// Settings that a driver passes with [`Event::Options`](crate::event::Event::Options). Start from
-/// [`Options::default`], which is how a node behaves without that event.
+/// The part of a node's [`Setup`](crate::Setup) that its groups read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Options {
@@ -34,48 +35,21 @@ pub struct Options {
     /// [`Command::Client`](crate::command::Command::Client).
     pub clients: Option<ClientOptions>,
     /// Reports this server to the other members of the meta group, so that the driver need not send
-    /// [`Event::ServerTold`](crate::event::Event::ServerTold).
+    /// [`Event::ServerTold`](crate::event::Event::ServerTold). A member of a meta group without
+    /// nats-servers has [`ServerOptions::default`] unless this is set.
     pub server: Option<ServerOptions>,
-    /// Whether the node emits [`StoreChange::Erase`](crate::command::StoreChange::Erase) for a
-    /// message that is deleted without `no_erase`. Default: false.
-    pub erase_messages: bool,
-    /// Whether a stream starts with [`Command::ReadSummaries`](crate::command::Command::ReadSummaries)
-    /// instead of reading every message. Default: false.
-    pub read_summaries: bool,
-    /// Whether a member that cannot load a corrupt record or snapshot repairs it while it runs,
-    /// instead of halting until the next start. Default: false.
-    pub repair_logs: bool,
-    /// Whether a member that has started gets a heartbeat at once, instead of at the next interval:
-    /// it announces itself, and leaders react to [`Event::Connected`](crate::event::Event::Connected).
-    /// A follower also campaigns within about a tenth of the shortest election timeout after
-    /// [`Event::Disconnected`](crate::event::Event::Disconnected) names its leader. Default: false.
-    pub quick_rejoin: bool,
-    /// Whether a leader asks for no response to a heartbeat that only announces a commit. Leave it
-    /// off if a member is a nats-server, which always needs a reply subject. Default: false.
-    pub one_way_commits: bool,
     /// Maximum batches of records that the node's leaders have sent, and its own disk has not
     /// written yet. Further proposals wait their turn, so that many busy groups send fewer and
-    /// larger records. A write counts for at most 50 ms. After
-    /// [`Event::Adapt`](crate::event::Event::Adapt), the limit applies only while the disk writes
-    /// within 1 ms. Default: no limit.
+    /// larger records. A write counts for at most 50 ms, and the limit applies only while the disk
+    /// writes within 1 ms. Default: 32.
     pub flushes_in_flight: Option<NonZeroUsize>,
-}
-
-impl Options {
-    /// The options of the `jetwake` program, which the simulator runs too. The driver must perform
-    /// the commands that they enable, and adds `clients` and `server` if it has them.
-    pub fn recommended() -> Self {
-        Self {
-            erase_messages: true,
-            read_summaries: true,
-            repair_logs: true,
-            quick_rejoin: true,
-            one_way_commits: true,
-            // A lower limit costs more fsyncs, and a higher one more records.
-            flushes_in_flight: NonZeroUsize::new(32),
-            ..Self::default()
-        }
-    }
+    /// The number of messages whose index each stream keeps in memory, if the disk has
+    /// [pages](DiskFeatures::pages). Default: 2,000,000.
+    pub resident_messages: u64,
+    /// The size of one step of a long operation, in visits of a message or subject. The removal of a
+    /// message counts as four. Smaller steps delay other events less, and make the operation take
+    /// longer. The members of a group may use different sizes. Default: 4,096.
+    pub work_per_step: u32,
 }
 
 impl Default for Options {
@@ -86,12 +60,10 @@ impl Default for Options {
             overdue_after: Duration::from_secs(30),
             clients: None,
             server: None,
-            erase_messages: false,
-            read_summaries: false,
-            repair_logs: false,
-            quick_rejoin: false,
-            one_way_commits: false,
-            flushes_in_flight: None,
+            // A lower limit costs more fsyncs, and a higher one more records.
+            flushes_in_flight: NonZeroUsize::new(32),
+            resident_messages: 2_000_000,
+            work_per_step: 4096,
         }
     }
 }

@@ -19,6 +19,7 @@ use crate::groups::view::View;
 use crate::groups::{Groups, liveness};
 use crate::internal::opaque_box::OpaqueBox;
 use crate::jetstream::Accounts;
+use crate::node::Setup;
 use crate::relay::Relay;
 use crate::time::Time;
 use crate::wake::{Wake, earliest};
@@ -28,14 +29,20 @@ use crate::wire::control::Channel;
 pub(crate) struct Shard {
     pub(crate) groups: Groups,
     pub(crate) jetstream: OpaqueBox<Accounts>,
-    pub(crate) relay: Option<Relay>,
+    pub(crate) relay: Relay,
     handover: Handover,
 }
 
 impl Shard {
-    pub(crate) fn new(config: Config, siblings: Siblings) -> Self {
-        let (groups, handover) = (Groups::new(config, Some(siblings)), Handover::default());
-        Self { groups, jetstream: OpaqueBox::new(Accounts::new()), relay: None, handover }
+    pub(crate) fn new(now: Time, config: Config, setup: &Setup, siblings: Siblings) -> Self {
+        let mut groups = Groups::new(now, config, setup, Some(siblings));
+        let mut jetstream = OpaqueBox::new(Accounts::new());
+        jetstream.start(&mut groups);
+        let relay = Relay::start(&mut groups);
+        groups.limit_memory(setup);
+        let mut shard = Self { groups, jetstream, relay, handover: Handover::default() };
+        shard.finish();
+        shard
     }
 
     /// Handles an event of the driver, other than a peer's message. It takes the event's contents in
@@ -44,21 +51,20 @@ impl Shard {
         let Self { groups, jetstream, relay, .. } = self;
         let whole = |event: &mut Event| replace(event, Event::DeadlineReached);
         match *event {
-            Event::StartRelay => _ = relay.get_or_insert_with(|| Relay::start(groups)),
             Event::Relay { id, ref mut to, ref mut task } => {
                 let (to, task) =
                     (replace(to, Address::Meta), replace(task, Task::Request(Request::Info)));
-                relay.get_or_insert_with(|| Relay::start(groups)).begin(groups, id, to, task);
+                relay.begin(groups, id, to, task);
             }
-            Event::CancelRelay(id) => relay.iter_mut().for_each(|it| it.cancel(groups, id)),
+            Event::CancelRelay(id) => relay.cancel(groups, id),
             Event::Machine { group, says: StateMachineEvent::Served { id, ref result } } => {
-                relay.iter_mut().for_each(|it| it.served(groups, id, result.clone()));
+                relay.served(groups, id, result.clone());
                 if groups.group_at(group).is_some_and(|it| it.is_behind()) {
                     groups.handle(whole(event));
                 }
             }
             Event::Disconnected(peer) => {
-                relay.iter_mut().for_each(|it| it.disconnected(groups, peer));
+                relay.disconnected(groups, peer);
                 groups.handle(whole(event));
             }
             Event::ServersNamed(ref mut names) => {
@@ -75,15 +81,11 @@ impl Shard {
             Event::DeadlineReached => {
                 jetstream.deadline_reached(groups);
                 groups.deadline_reached();
-                relay.iter_mut().for_each(|it| it.deadline_reached(groups));
+                relay.deadline_reached(groups);
             }
             Event::WallClockBehind { .. } => {
                 groups.handle(whole(event));
                 jetstream.clock_stepped(groups);
-            }
-            Event::Options(_) => {
-                groups.handle(whole(event));
-                jetstream.start(groups);
             }
             Event::Client(ref mut event) => {
                 jetstream.handle(groups, replace(event, ClientEvent::Disconnected))
@@ -176,14 +178,14 @@ impl Shard {
             self.jetstream.follow(&mut self.groups);
         } else {
             return self.groups.read_pages()
-                || self.relay.is_some()
-                    && (self.step_relay(Relay::run) || self.step_relay(Relay::review));
+                || self.step_relay(Relay::run)
+                || self.step_relay(Relay::review);
         }
         true
     }
 
     pub(crate) fn next_command(&mut self) -> Option<Command> {
-        self.relay.iter_mut().for_each(|it| it.intercept(&mut self.groups));
+        self.relay.intercept(&mut self.groups);
         self.groups.out.pop()
     }
 
@@ -200,14 +202,14 @@ impl Shard {
     pub(crate) fn is_due(&self) -> bool {
         let Self { groups, jetstream, relay, .. } = self;
         !groups.out.is_empty()
-            || relay.as_ref().is_some_and(Relay::is_due)
+            || relay.is_due()
             || jetstream.is_due(groups)
             || groups.pace.work.meter.has_fault()
             || groups.next_flush() == Some(groups.now)
     }
 
     pub(crate) fn deadline(&self) -> Option<(Time, Wake)> {
-        let relay = self.relay.as_ref().and_then(Relay::deadline).map(|time| (time, Wake::Request));
+        let relay = self.relay.deadline().map(|time| (time, Wake::Request));
         earliest!(self.groups.deadline(), self.jetstream.deadline(), relay)
     }
 
@@ -216,8 +218,7 @@ impl Shard {
         &mut self,
         step: impl Fn(&mut Relay, &mut Groups, &mut Accounts) -> bool,
     ) -> bool {
-        let has_run =
-            self.relay.as_mut().is_some_and(|it| step(it, &mut self.groups, &mut self.jetstream));
+        let has_run = step(&mut self.relay, &mut self.groups, &mut self.jetstream);
         if has_run {
             self.settle();
         }
@@ -237,9 +238,7 @@ impl Shard {
             let control = groups.admit_control(channel, &message)?;
             let control = pass_on(groups, control)?;
             jetstream.receive(groups, control);
-        } else if let Some(relay) =
-            relay.as_mut().filter(|it| id == NO_GROUP && it.listens_to(subject))
-        {
+        } else if id == NO_GROUP && relay.listens_to(subject) {
             relay.receive(groups, message.from, &message.payload);
         } else if groups.is_info_request(id, subject) {
             jetstream.refresh_consumer(groups, id);
@@ -252,7 +251,7 @@ impl Shard {
 
     fn finish(&mut self) {
         self.settle();
-        while self.relay.as_ref().is_some_and(Relay::is_due) && self.step_relay(Relay::run) {}
+        while self.relay.is_due() && self.step_relay(Relay::run) {}
     }
 
     /// Runs the work that a step causes between groups, including their messages to each other.

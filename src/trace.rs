@@ -5,8 +5,9 @@
 //! record consists of the body's length, the CRC-32 of that length and the CRC-32 of the body, each
 //! a little-endian u32, and then the body: a [`Record`] in postcard. The length has its own
 //! checksum so that a corrupt length is not mistaken for a truncated trace. The first record is the
-//! node's [`Config`], with the seed of its random generator: the configured seed mixed with the
-//! server's name. The first release did not mix them, and its traces replay for that reason.
+//! node's [`Start`].
+//!
+//! A trace is a debugging aid. Replay it with the release that wrote it.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -16,17 +17,16 @@ use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 use thiserror::Error;
 
-use crate::command::{Answer, Command, LogChange, Report};
+use crate::command::Command;
 use crate::config::{Config, ConfigError};
-use crate::event::{Event, RecoveryStatus};
-use crate::node::Node;
-use crate::random::Random;
+use crate::event::Event;
+use crate::node::{Node, Setup};
 use crate::time::Time;
 
 /// The first bytes of every trace.
 pub const MAGIC: &[u8; 8] = b"jetwaket";
 /// The version that is written, and the only one that is read.
-pub const VERSION: u16 = 8;
+pub const VERSION: u16 = 9;
 /// The maximum size of a record's body, in bytes. A larger length is treated as corruption.
 pub const LARGEST_RECORD: usize = 256 << 20;
 
@@ -37,22 +37,23 @@ const RECORD_HEAD: usize = 12;
 #[expect(clippy::large_enum_variant, reason = "only one record exists at a time")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
-    /// The configuration that the node started with.
-    Start(Box<Config>),
+    /// The start of the node.
+    Start(Box<Start>),
     /// An event that the node handled, and the time.
     Event(Time, Event),
     /// The node's commands were polled until none was left.
     Drained(Drained),
 }
 
-impl Record {
-    /// Converts a configuration's seed to the one that a trace holds, or back.
-    fn salted(mut self) -> Self {
-        if let Self::Start(config) = &mut self {
-            config.seed = Random::salt(config.seed, &config.name);
-        }
-        self
-    }
+/// The arguments of [`Node::start`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Start {
+    /// The time.
+    pub now: Time,
+    /// The configuration.
+    pub config: Config,
+    /// The setup.
+    pub setup: Setup,
 }
 
 /// A summary of the commands of one drain.
@@ -70,7 +71,7 @@ pub struct Drained {
 pub enum TraceError {
     /// The data is not a trace, or has an unsupported version.
     #[doc(alias = "header")]
-    #[error("expected a trace of version {VERSION}, found other bytes")]
+    #[error("expected a trace of version {VERSION}; replay a trace with the release that wrote it")]
     Head,
     /// A record is corrupt.
     #[doc(alias = "corrupt")]
@@ -107,12 +108,8 @@ pub struct Digest {
 }
 
 impl Digest {
-    /// Adds one command to the digest. A [`Report::Misuse`] is left out, because the first release
-    /// did not make that report.
+    /// Adds one command to the digest.
     pub fn command(&mut self, command: &Command) {
-        if matches!(command, Command::Report { report: Report::Misuse(_), .. }) {
-            return;
-        }
         self.scratch.clear();
         self.scratch = encode(command, core::mem::take(&mut self.scratch));
         self.hasher.write(&self.scratch);
@@ -137,10 +134,7 @@ pub fn write_head(out: &mut Vec<u8>) {
 pub fn write_record(record: &Record, out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&[0; RECORD_HEAD]);
-    *out = match record {
-        Record::Start(_) => encode(&record.clone().salted(), core::mem::take(out)),
-        _ => encode(record, core::mem::take(out)),
-    };
+    *out = encode(record, core::mem::take(out));
     let body = start + RECORD_HEAD;
     let length = u32::try_from(out.len() - body).unwrap_or(u32::MAX).to_le_bytes();
     let checksum = crc32fast::hash(&out[body..]).to_le_bytes();
@@ -210,7 +204,7 @@ impl Reader {
         let record: Record = postcard::from_bytes(body)
             .map_err(|_| TraceError::Damaged { offset, what: "its body cannot be decoded" })?;
         self.read += RECORD_HEAD + length;
-        Ok(Some(record.salted()))
+        Ok(Some(record))
     }
 
     /// Whether unread bytes remain. After the last record, this means that the trace is truncated.
@@ -227,10 +221,6 @@ pub struct Replay {
     pub events: u64,
     /// The number of commands replayed so far.
     pub commands: u64,
-    /// The number of drains that have as many commands as recorded, carry diagnostic text, and
-    /// differ in their digest. Releases word such text differently, so this is not an error; it
-    /// stays zero for a trace that the same build recorded.
-    pub reworded: u64,
     digest: Digest,
 }
 
@@ -241,21 +231,20 @@ impl Replay {
     /// [`TraceError::Differs`] if the commands differ from the recording.
     pub fn record(&mut self, record: Record) -> Result<(), TraceError> {
         match (record, &mut self.node) {
-            (Record::Start(config), _) => self.node = Some(Node::new(*config)?),
+            (Record::Start(start), _) => {
+                let Start { now, config, setup } = *start;
+                self.node = Some(Node::start(now, config, &setup)?);
+            }
             (Record::Event(now, event), Some(node)) => {
                 self.events += 1;
                 node.handle(now, event);
             }
             (Record::Drained(recorded), Some(node)) => {
-                let mut has_text = false;
                 while let Some(command) = node.poll() {
-                    has_text |= has_diagnostic_text(&command);
                     self.digest.command(&command);
                 }
                 let replayed = self.digest.take();
-                if replayed != recorded && has_text && replayed.commands == recorded.commands {
-                    self.reworded += 1;
-                } else if replayed != recorded {
+                if replayed != recorded {
                     return Err(TraceError::Differs { event: self.events, recorded, replayed });
                 }
                 self.commands += replayed.commands;
@@ -263,32 +252,6 @@ impl Replay {
             (_, None) => return Err(TraceError::Head),
         }
         Ok(())
-    }
-}
-
-/// Whether a command contains text that is meant for people.
-fn has_diagnostic_text(command: &Command) -> bool {
-    match command {
-        Command::Report { report, .. } => matches!(
-            report,
-            Report::Refused { .. }
-                | Report::Catchup(_)
-                | Report::StoodAside(_)
-                | Report::Impaired(_)
-                | Report::Damaged(_)
-        ),
-        Command::Write { change, .. } => {
-            matches!(change, LogChange::Standing(RecoveryStatus::Impaired(_)))
-        }
-        Command::Answer { answer: Answer::Json(json), .. } => {
-            let has = |key: &[u8]| json.windows(key.len()).any(|window| window == key);
-            has(b"\"error\":") || has(b"\"jetwake\":")
-        }
-        // A follower's reason for stopping a catchup.
-        Command::Send { subject, payload, .. } => {
-            subject.as_bytes().starts_with(b"$JSC.ACK.") && !payload.is_empty()
-        }
-        _ => false,
     }
 }
 
@@ -314,12 +277,14 @@ mod tests {
         };
         let mut out = Vec::new();
         write_head(&mut out);
-        write_record(&Record::Start(Box::new(config.clone())), &mut out);
-        let mut node = Node::new(config).expect("the configuration is sound");
+        let (mut now, setup) =
+            (Time::ZERO, Setup { disk: crate::DiskFeatures::NONE, ..Setup::default() });
+        let mut node =
+            Node::start(now, config.clone(), &setup).expect("the configuration is sound");
+        write_record(&Record::Start(Box::new(Start { now, config, setup })), &mut out);
         let mut digest = Digest::default();
-        let mut now = Time::ZERO;
         let mut event = Event::Opened { group: GroupId(0), disk: Opened::default() };
-        for _ in 0..20 {
+        for _ in 0..60 {
             write_record(&Record::Event(now, event.clone()), &mut out);
             node.handle(now, event);
             let mut written = None;
@@ -353,7 +318,7 @@ mod tests {
     #[test]
     fn a_recorded_run_comes_out_the_same() {
         let replay = replay(&recorded()).expect("it is the same code");
-        assert_eq!(replay.events, 20);
+        assert_eq!(replay.events, 60);
         assert!(replay.commands >= 20, "{}", replay.commands);
     }
 
@@ -362,10 +327,10 @@ mod tests {
         let trace = recorded();
         let mut reader = Reader::default();
         reader.push(&trace);
-        let Ok(Some(Record::Start(mut config))) = reader.next_record() else { panic!("no start") };
-        config.seed += 1;
+        let Ok(Some(Record::Start(mut start))) = reader.next_record() else { panic!("no start") };
+        start.config.seed += 1;
         let mut replay = Replay::default();
-        replay.record(Record::Start(config)).expect("the configuration is sound");
+        replay.record(Record::Start(start)).expect("the configuration is sound");
         let result = (|| {
             while let Some(record) = reader.next_record()? {
                 replay.record(record)?;

@@ -34,7 +34,6 @@ const LAYERS: &[&str] = &[
     "api_json",
     "hashed",
     "cluster_facts",
-    "outdated",
     "work",
     "trail",
     "budget",
@@ -71,6 +70,7 @@ const LAYERS: &[&str] = &[
     "node",
     "trace",
     "api",
+    "internals",
     "status",
     "generate",
 ];
@@ -133,10 +133,7 @@ fn assert_layered(directory: &str, root: &str, layers: &[&str]) {
         let stem = file.strip_prefix(directory).expect("it is in the directory").with_extension("");
         let mut module: Vec<_> = stem.iter().filter_map(|segment| segment.to_str()).collect();
         module.retain(|segment| !["lib", "mod", "internal"].contains(segment));
-        // That file only keeps released paths, and a test of its own shows that nothing uses them.
-        let Some(layer) = module.first().filter(|_| module != ["cluster", "compat"]) else {
-            continue;
-        };
+        let Some(layer) = module.first() else { continue };
         unseen.retain(|other| other != layer);
         let Some(own) = rank(layer) else {
             faults.push(format!("{}: `{layer}` is not listed as a layer", file.display()));

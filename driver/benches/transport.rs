@@ -16,11 +16,11 @@ use jetwake::command::{Answer, Destination};
 use jetwake::event::Request;
 use jetwake::ids::PeerId;
 use jetwake::subject::Subject;
-use jetwake_driver::client::{Access, Client, NodeAddress};
-use jetwake_driver::clock::Clock;
-use jetwake_driver::transport::certificates::Authority;
-use jetwake_driver::transport::tls::Security;
-use jetwake_driver::transport::{Inbound, Transport, TransportSettings};
+use jetwake_tokio::client::{Access, Client, NodeAddress};
+use jetwake_tokio::clock::Clock;
+use jetwake_tokio::transport::certificates::Authority;
+use jetwake_tokio::transport::tls::Security;
+use jetwake_tokio::transport::{Inbound, Transport, TransportSettings};
 
 use support::{block_on, tempdir, test_access, transport_settings};
 

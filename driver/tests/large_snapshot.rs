@@ -13,7 +13,7 @@ use jetwake::event::{CheckpointStep, Event, Opened, Request, SnapshotFound, Stat
 use jetwake::ids::{GroupId, GroupName, Index, RequestId};
 use jetwake::node::Node;
 use jetwake::time::Time;
-use jetwake_driver::disk::Disk;
+use jetwake_tokio::disk::Disk;
 
 use support::{core_config, memory, open_disk, tempdir};
 
@@ -55,11 +55,13 @@ impl Member {
         let (disk, events, mut opened) = open_disk(dir, std::slice::from_ref(&name));
         let opened = opened.remove(0);
         let group = GroupConfig { name, members: vec!["n1".into()], kind: GroupKind::Plain };
-        let node = Node::new(core_config("n1", vec![group])).expect("a valid configuration");
+        let node = Node::start(Time::ZERO, core_config("n1", vec![group]), &Default::default())
+            .expect("a valid configuration");
         let (handed, written, taken) = (0, 0, 0);
         let (durable, applied) = (false, Index::ZERO);
         let mut member =
             Self { node, now: Time::ZERO, disk, events, handed, written, taken, durable, applied };
+        member.tell(Event::Generations(member.disk.generations()));
         member.tell(Event::Opened { group: GROUP, disk: opened.clone() });
         (member, opened)
     }

@@ -30,7 +30,7 @@ pub fn filters(config: &ConsumerConfig) -> impl Iterator<Item = &str> {
 
 /// The first changed field that is immutable on a running stream, if any. nats-server rejects some
 /// of these changes too; [`check_update`](crate::api::check_update) reports those first, with nats-server's errors.
-pub fn fixed(old: &StreamConfig, new: &StreamConfig) -> Option<&'static str> {
+pub(crate) fn fixed(old: &StreamConfig, new: &StreamConfig) -> Option<&'static str> {
     let work = |config: &StreamConfig| config.retention == RetentionPolicy::WorkQueue;
     [
         ("retention", work(old) != work(new)),

@@ -14,7 +14,6 @@ pub mod alternates;
 pub mod assignments;
 mod bootstrap;
 pub(crate) mod committed;
-mod compat;
 pub(crate) mod configs;
 pub mod consumer_group;
 mod consumer_remap;
@@ -32,5 +31,4 @@ pub mod servers;
 pub(crate) mod snapshot_steps;
 mod stream_index;
 
-pub use self::compat::*;
 pub(crate) mod watches;

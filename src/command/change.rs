@@ -107,11 +107,11 @@ pub enum StoreChange {
     #[doc(alias = "Repair")]
     Mend(Box<RepairRange>),
     /// Remove a message, and overwrite its bytes once the log no longer holds them. Emitted only
-    /// with [`Options::erase_messages`](crate::options::Options::erase_messages).
+    /// with [`DiskFeatures::erases`](crate::DiskFeatures::erases).
     Erase(Sequence),
     /// Like [`Remove`](Self::Remove), for a replica that has missed an erasure: overwrite the bytes of
     /// these messages, and of the records that the log has dropped. There may be no range. Emitted only
-    /// after [`Event::EraseRanges`](crate::event::Event::EraseRanges).
+    /// with [`DiskFeatures::erases`](crate::DiskFeatures::erases).
     EraseRanges(Vec<(Sequence, Sequence)>),
 }
 

@@ -19,10 +19,13 @@ pub enum Misuse {
     /// A second [`Event::Opened`](crate::event::Event::Opened) arrived for the group.
     #[error("group {0} was opened twice")]
     OpenedTwice(GroupId),
-    /// An event that must precede the group's [`Event::Opened`](crate::event::Event::Opened)
-    /// followed it. The node applies it, but the group has started without it.
-    #[error("an event that sets up group {0} arrived after its Opened")]
-    AfterOpened(GroupId),
+    /// The disk has opened a group without having sent [`Event::Generations`](crate::Event::Generations).
+    /// The group halts, because the node could not notice that the disk was restored.
+    #[error(
+        "group {0} was opened before Event::Generations; send the disk's record first, or turn off \
+         Setup::disk.generations"
+    )]
+    NoGenerations(GroupId),
     /// The event names a log write that the driver has not polled. The node takes it to mean the
     /// last write that was polled.
     #[error("write {found} was reported, but the last write issued is {issued}")]

@@ -110,7 +110,7 @@ pub enum Report {
         /// is no majority, in which case nothing is changed.
         wrong: Vec<PeerId>,
     },
-    /// A member's settings for a [self-managed](crate::event::Event::SelfManaged) stream differ
+    /// A member's settings for a [self-managed](crate::Setup::shared) stream differ
     /// in one field. Every member reports each difference once.
     SettingDiffers(SettingDifference),
     /// No difference that was reported remains among the reachable members.
@@ -137,8 +137,7 @@ pub enum Report {
     },
     /// After a rescue, this server keeps data that needs an operator's attention, as described.
     SetAside(String),
-    /// This server is unfit for this reason, or fit again. Only after
-    /// [`Event::WatchFitness`](crate::event::Event::WatchFitness).
+    /// This server is unfit for this reason, or fit again.
     Fitness(Option<Unfit>),
     /// The state machine of a plain group has left a committed record unapplied for `election_min`
     /// (`true`), or keeps up again (`false`).

@@ -35,8 +35,6 @@ use leadership::Leadership;
 use live::Activity;
 use released::Released;
 
-#[doc(hidden)]
-pub use crate::event::ConsumerAction as Wish;
 pub(crate) use backlog::BACKLOG_PREFIX;
 pub use backlog::Backlog;
 pub(crate) use extensions::{Letter, Reservation};

@@ -18,7 +18,6 @@ use crate::raft::Status;
 use crate::sorted::SortedSet;
 use crate::time::Time;
 use crate::wire::GoTime;
-use crate::wire::control::Revision;
 
 /// The meta leader's progress in moving replicas.
 #[derive(Debug, Default)]
@@ -39,13 +38,9 @@ struct Scan {
     learners: Vec<PeerId>,
 }
 
-/// The servers that can deliver nothing for now. There is none while a server would begin a moved watch
-/// at the stream's end.
+/// The servers that can deliver nothing for now.
 fn gone_servers(group: &Group, context: &Context<'_>) -> SortedSet<PeerId> {
     let fitness = &context.pace.fitness;
-    if !fitness.is_watched || !fitness.have_revision(&[], Revision::MOVED_WATCHES) {
-        return SortedSet::new();
-    }
     let raft = &group.member.raft;
     // A server that has been down since this one started has no fitness.
     let is_gone = |peer: &PeerId| !fitness.has_pulsed(*peer) || !fitness.is_responsive(*peer);

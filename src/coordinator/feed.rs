@@ -66,8 +66,8 @@ impl Feed {
         if core::mem::take(&mut host.is_view_stale) || was_healthy != self.is_healthy {
             let meta = self.review(&mut host.groups);
             let (peers, pace) = (host.groups.peers.clone(), &host.groups.pace);
-            let (facts, outdated) = (pace.cluster.clone(), pace.outdated.clone());
-            host.tell(ToShard::Cluster(ClusterView { peers, facts, outdated, meta }.into()));
+            let facts = pace.cluster.clone();
+            host.tell(ToShard::Cluster(ClusterView { peers, facts, meta }.into()));
         }
     }
 

@@ -51,8 +51,6 @@ struct Peer {
     /// The time of a request that it must grant, and how much longer it is waited for.
     asked: Time,
     patience: Duration,
-    /// Whether it runs a release without leases, so that nothing can wait for it.
-    is_exempt: bool,
     /// The end of its last grant that counts.
     granted_until: Time,
     /// Its oldest and its newest grant that do not count yet.
@@ -129,10 +127,9 @@ impl Lease {
     }
 
     /// Handles a pulse. Returns whether its sender may lack a lease, and needs a prompt response.
-    pub(super) fn receive(&mut self, from: PeerId, vitals: Option<Vitals>) -> bool {
+    pub(super) fn receive(&mut self, from: PeerId, vitals: Vitals) -> bool {
         let Some(peer) = self.peers.get_mut(&from) else { return false };
-        peer.is_exempt = vitals.is_none();
-        let Some(Vitals { stamp, granted, meta, .. }) = vitals else { return false };
+        let Vitals { stamp, granted, meta, .. } = vitals;
         // The quorums of other members need not include any of those that this server counts.
         if let Some(granted) = granted.filter(|it| it.run == self.run)
             && meta.members == self.own.members
@@ -193,7 +190,7 @@ impl Lease {
         self.may_grant = raft.is_intact() && raft.may_have_forgotten().is_some();
         self.until = self.end(members, me);
         deletions.pending.retain_mut(|deletion| {
-            if self.informed(deletion.index).count() + self.exempt() >= members.quorum() {
+            if self.informed(deletion.index).count() >= members.quorum() {
                 deletion.known_for += elapsed;
             }
             // The first tick may end at once.
@@ -202,27 +199,22 @@ impl Lease {
         news(self) != before
     }
 
-    fn exempt(&self) -> usize {
-        self.peers.values().filter(|peer| peer.is_exempt).count()
-    }
-
     fn end(&self, members: &Members, me: PeerId) -> Option<Time> {
         if self.peers.is_empty() {
             return None;
         } else if self.own.applied < self.own.last_deletion {
             return Some(Time::ZERO);
         }
-        let given = self.exempt() + usize::from(self.may_grant && members.contains(&me));
+        let given = usize::from(self.may_grant && members.contains(&me));
         let place = members.size().checked_sub(members.quorum() + given)?;
-        let others = self.peers.values().filter(|peer| !peer.is_exempt);
-        let mut ends: Vec<_> = others.map(|peer| peer.granted_until).collect();
+        let mut ends: Vec<_> = self.peers.values().map(|peer| peer.granted_until).collect();
         ends.sort_unstable_by(|a, b| b.cmp(a));
         Some(ends.get(place).copied().unwrap_or(Time::ZERO))
     }
 
     /// The members that have applied a record, including this one.
     fn informed(&self, index: Index) -> impl Iterator<Item = &MetaProgress> {
-        let others = self.peers.values().filter(|it| !it.is_exempt).map(|it| &it.progress);
+        let others = self.peers.values().map(|it| &it.progress);
         others.chain([&self.own]).filter(move |progress| progress.applied >= index)
     }
 
@@ -232,7 +224,7 @@ impl Lease {
             Some(stream) => (stream.servers.clone(), stream.quorum),
             None => (members.iter().collect(), 1),
         };
-        let has_closed = |peer: &Peer| peer.is_exempt || peer.progress.applied >= deletion.index;
+        let has_closed = |peer: &Peer| peer.progress.applied >= deletion.index;
         open.retain(|id| *id != me && !self.peers.get(id).is_some_and(has_closed));
         let has_expired = |id: &PeerId| {
             let witnesses = self.informed(deletion.index).filter(|it| it.expired.contains(id));

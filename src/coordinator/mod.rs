@@ -16,6 +16,7 @@ mod generations;
 mod lease;
 mod ledger;
 mod lost_updates;
+mod older_peers;
 mod server_report;
 mod surveys;
 mod watch;
@@ -25,6 +26,7 @@ use self::evacuation::Evacuation;
 use self::feed::Feed;
 use self::generations::Generations;
 use self::ledger::Ledger;
+use self::older_peers::OlderPeers;
 use self::server_report::{ServerReport, name_servers};
 use self::surveys::Surveys;
 use self::watch::Watch;
@@ -40,9 +42,10 @@ use crate::groups::succession::{Goal, Stage, Succession};
 use crate::ids::PeerId;
 use crate::jetstream::api::hand_over_group;
 use crate::jetstream::api::meta::{MetaApi, restore};
+use crate::node::Setup;
 use crate::time::Time;
 use crate::wake::{Wake, earliest};
-use crate::wire::control::{Channel, Control};
+use crate::wire::control::{Channel, Control, Revision};
 
 #[derive(Debug)]
 pub(crate) struct Coordinator {
@@ -50,6 +53,7 @@ pub(crate) struct Coordinator {
     /// The node records the commands of both parts here, because they share one disk.
     pub(crate) ledger: Ledger,
     pub(crate) generations: Option<Generations>,
+    pub(crate) older_peers: OlderPeers,
     api: MetaApi,
     feed: Feed,
     barriers: Barriers,
@@ -70,23 +74,39 @@ pub(crate) enum Share {
 }
 
 impl Coordinator {
-    pub(crate) fn new(config: Config) -> Self {
-        let mut coordinator = Self {
+    pub(crate) fn new(now: Time, config: Config, setup: &Setup) -> Self {
+        Self {
             ledger: Ledger::new(config.groups.len()),
-            host: MetaHost::new(config),
+            watch: Watch::new(now, &config, setup.silence),
+            host: MetaHost::new(now, config, setup),
             generations: None,
+            older_peers: OlderPeers::default(),
             api: MetaApi::default(),
             feed: Feed::default(),
             barriers: Barriers::default(),
             evacuation: Evacuation::default(),
-            watch: Watch::default(),
             report: ServerReport::default(),
             surveys: Surveys::default(),
             unconfirmed: 0,
             shard: ShardStatus::default(),
-        };
-        coordinator.await_shard();
-        coordinator
+        }
+    }
+
+    /// Subscribes to the other servers' messages, and sends the shard its first views.
+    pub(crate) fn start(&mut self) {
+        let host = &mut self.host;
+        name_servers(host, host.groups.peers.values().cloned().collect());
+        host.groups.listen(Channel::Pulse);
+        if host.groups.pace.disk.sets_aside {
+            host.groups.listen(Channel::Recovery);
+        }
+        self.await_shard();
+        self.settle();
+    }
+
+    /// Whether the disk keeps generations, and has not sent its record yet.
+    pub(crate) const fn awaits_generations(&self) -> bool {
+        self.host.groups.pace.disk.generations && self.generations.is_none()
     }
 
     /// The shard takes all requests, and passes on those for the coordinator.
@@ -100,7 +120,6 @@ impl Coordinator {
             | Event::Machine { group, .. }
             | Event::Corrupt { group, .. }
             | Event::CompactLog(group)
-            | Event::SelfManaged { group }
                 if Some(group) == *meta =>
             {
                 Share::All
@@ -112,10 +131,7 @@ impl Coordinator {
             {
                 Share::All
             }
-            Event::WatchPeers { .. }
-            | Event::WatchFitness
-            | Event::RecoverGroups
-            | Event::Generations(_)
+            Event::Generations(_)
             | Event::GenerationsStored
             | Event::ConnectionRefused(_)
             | Event::MetaMembers { .. }
@@ -131,8 +147,6 @@ impl Coordinator {
             | Event::DiskExhausted(_)
             | Event::LameDuck
             | Event::Stopping
-            | Event::Options(_)
-            | Event::WorkPerStep(_)
             | Event::WallClockBehind { .. } => Share::Part,
             _ => Share::None,
         }
@@ -145,7 +159,9 @@ impl Coordinator {
         self.watch.note(&mut host.groups, &event);
         match event {
             Event::Generations(stored) => {
-                self.generations.get_or_insert_with(|| Generations::start(host, &stored));
+                if self.awaits_generations() {
+                    self.generations = Some(Generations::start(&mut self.host, &stored));
+                }
             }
             Event::Received { from, subject, reply, payload } => {
                 if let Some(generations) = &mut self.generations {
@@ -160,11 +176,6 @@ impl Coordinator {
                 self.generations
                     .iter_mut()
                     .for_each(|it| it.receive_held(host, self.ledger.last_write));
-            }
-            Event::RecoverGroups => {
-                host.groups.pace.cluster.recovers = true;
-                name_servers(host, host.groups.peers.values().cloned().collect());
-                host.groups.listen(Channel::Recovery);
             }
             Event::MetaMembers { names, is_new } => {
                 if host.groups.meta.is_some_and(|id| self.ledger.is_opening(id)) {
@@ -193,6 +204,10 @@ impl Coordinator {
                 host.groups.handle(event);
                 self.api.follow(host);
             }
+            Event::Disconnected(peer) => {
+                self.older_peers.remove(peer);
+                host.groups.handle(event);
+            }
             event => host.groups.handle(event),
         }
         // The meta group reports a failed disk as any other group does.
@@ -209,7 +224,7 @@ impl Coordinator {
 
     /// Handles a peer's message, if anything here subscribes to its subject.
     pub(crate) fn receive(&mut self, message: PeerMessage) {
-        let Self { host, watch, .. } = self;
+        let Self { host, watch, older_peers, .. } = self;
         let subscriber = host.groups.out.subscriber(&message.subject);
         let Some(id) = subscriber.filter(|id| host.groups.admit_size(*id, &message)) else {
             return;
@@ -218,12 +233,19 @@ impl Coordinator {
             let Some(control) = host.groups.admit_control(channel, &message) else { return };
             let (from, groups) = (control.sender(), &mut host.groups);
             match control {
-                Control::Pulse(_, pulse) => watch.receive(groups, from, pulse, None),
+                Control::Pulse(..) => older_peers.add(groups, from),
+                Control::Vitals(_, _, vitals) if vitals.revision < Revision::OLDEST => {
+                    older_peers.add(groups, from);
+                }
                 Control::Vitals(_, pulse, vitals) => {
-                    watch.receive(groups, from, pulse, Some(vitals))
+                    older_peers.remove(from);
+                    watch.receive(groups, from, pulse, vitals)
                 }
                 Control::MetaRead(_, _, exchange) => self.barriers.receive(host, from, exchange),
                 Control::Recovery(_, step) => self.surveys.receive(host, from, step),
+                Control::Server(server) if !server_report::has_release_tags(&server) => {
+                    older_peers.add(groups, from);
+                }
                 Control::Server(server) => server_report::receive(host, from, server),
                 Control::Service(..)
                 | Control::Line(..)
@@ -336,7 +358,7 @@ impl Coordinator {
         let store = |it: &Generations| it.deadline(self.host.groups.now, self.ledger.last_write);
         earliest!(
             self.host.groups.deadline(),
-            self.watch.pairs.deadline().map(|time| (time, Wake::Heartbeat)),
+            Some((self.watch.pairs.deadline(), Wake::Heartbeat)),
             self.generations.as_ref().and_then(store).map(|time| (time, Wake::Recovery)),
             self.surveys.deadline().map(|time| (time, Wake::Request)),
             self.api.deadline().map(|time| (time, Wake::Info)),

@@ -18,10 +18,12 @@ use crate::exchange::{ShardStatus, ToShard};
 use crate::groups::Groups;
 use crate::groups::meta_host::MetaHost;
 use crate::ids::{ByteCount, Index, PeerId, Term};
-use crate::internal::outdated::{CURRENT, SKIPS_LETTERS};
 use crate::time::{Duration, Time};
 use crate::wire::StorageType;
 use crate::wire::control::{Channel, Control};
+
+/// The last tags in each report. A server of 0.4.0 withholds features while a member's report lacks them.
+const RELEASE_TAGS: [&str; 2] = ["_jetwake.letters:2", "_jetwake.level:5"];
 
 /// The least time between two measurements of the free capacity, for each open group.
 const PAUSE_PER_GROUP: Duration = Duration::from_micros(100);
@@ -89,8 +91,6 @@ impl ServerReport {
         let marks = [
             (own.memory.get() == 0).then_some(NO_MEMORY),
             (own.disk.get() == 0).then_some(NO_FILES),
-            Some(SKIPS_LETTERS),
-            Some(CURRENT),
         ];
         let totals = [
             capacity_tag(StorageType::Memory, own.memory),
@@ -104,7 +104,13 @@ impl ServerReport {
             name: groups.config.name.clone(),
             cluster: groups.cluster.clone(),
             offline: false,
-            tags: own.tags.iter().cloned().chain(marks).collect(),
+            tags: own
+                .tags
+                .iter()
+                .cloned()
+                .chain(marks)
+                .chain(RELEASE_TAGS.map(Into::into))
+                .collect(),
             resources: Some(Resources { memory, disk, ..used }),
         };
         if self.sent.replace(groups.now).is_none() {
@@ -117,11 +123,15 @@ impl ServerReport {
     }
 }
 
+/// Whether a report is from a release that sends [`RELEASE_TAGS`].
+pub(super) fn has_release_tags(server: &Server) -> bool {
+    server.tags.last_chunk::<2>().is_some_and(|last| *last == RELEASE_TAGS)
+}
+
 /// Passes a server's report to the meta group, if the server is a member of it.
 pub(super) fn receive(host: &mut MetaHost, peer: PeerId, mut server: Server) {
-    if let Some(meta) = host.group().filter(|meta| meta.has(peer)) {
-        let members: Vec<_> = meta.member.raft.members().iter().collect();
-        host.groups.pace.outdated.note(peer, &mut server, &members);
+    if host.group().is_some_and(|meta| meta.has(peer)) {
+        server.tags.retain(|tag| !RELEASE_TAGS.contains(&tag.as_str()));
         host.groups.peers.insert(peer, server.name.clone());
         host.with_meta(|meta| meta.told(peer, server));
     }

@@ -76,7 +76,7 @@ impl Parameters {
             "the group's name is too long"
         } else if read.keep.as_ref().is_some_and(|name| name.len() > MAX_NAME) {
             "the server's name is too long"
-        } else if !groups.pace.cluster.recovers {
+        } else if !groups.pace.disk.sets_aside {
             "this server's driver does not support it"
         } else if pending >= MAX_OPEN {
             "too many requests are pending"

@@ -11,6 +11,7 @@ use super::ledger::Ledger;
 use crate::canary::inject_bug;
 use crate::cluster::assignments::StreamKey;
 use crate::command::{Command, Report};
+use crate::config::Config;
 use crate::event::Event;
 use crate::exchange::{Liveness, PeerNews, ShardStatus, ToShard};
 use crate::groups::Groups;
@@ -24,15 +25,15 @@ use crate::replica::Member;
 use crate::sorted::{SortedMap, SortedSet};
 use crate::time::{Duration, Time};
 use crate::wire::StreamAssignment;
-use crate::wire::control::{Channel, Condition, Control, Pulse, Revision, Unfit, Vitals};
+use crate::wire::control::{Condition, Control, Pulse, Revision, Unfit, Vitals};
 
 /// An upper limit on the bytes that [`Vitals`] add to a pulse.
 const VITALS_BYTES: u64 = 213;
 /// The changes that may wait for a peer's acknowledgement: this many for each group, and for 256 more.
 const UNACKED_PER_GROUP: usize = 8;
 
-/// The state behind [`Event::WatchPeers`] and [`Event::WatchFitness`].
-#[derive(Debug, Default)]
+/// What this server knows of its own fitness and that of its peers.
+#[derive(Debug)]
 pub(super) struct Watch {
     pub(super) pairs: Pairs,
     /// What the shard has yet to learn. If there is any, a review is due.
@@ -53,30 +54,36 @@ pub(super) struct Watch {
     successors: SortedMap<String, SortedSet<Index>>,
 }
 
-/// Whether the meta group's members send pulses: no nats-server or outdated node is among them.
+/// Whether the meta group's members send pulses: no nats-server is among them.
 fn has_lease(host: &MetaHost) -> bool {
-    host.groups.pace.fitness.is_watched
-        && host.groups.pace.outdated.peers().next().is_none()
-        && host.group().is_some_and(|meta| meta.member.raft.is_self_managed())
+    host.group().is_some_and(|meta| meta.member.raft.is_self_managed())
 }
 
 impl Watch {
+    pub(super) fn new(now: Time, config: &Config, silence: Option<Duration>) -> Self {
+        let seed = Random::salt(config.seed, &config.name);
+        let silence = silence.unwrap_or_else(|| config.timers.peer_silence());
+        Self {
+            pairs: Pairs::new(silence, &config.timers, seed),
+            news: Some(PeerNews::default()),
+            has_ticked: false,
+            leaving: None,
+            has_failed: false,
+            reported: None,
+            handover: Handover::default(),
+            lease: Lease::new(Random::new(seed ^ now.as_nanos()).bits()),
+            lapsed_for: Duration::ZERO,
+            successors: SortedMap::new(),
+        }
+    }
+
     fn schedule_review(&mut self) -> &mut PeerNews {
         self.news.get_or_insert_default()
     }
 
     /// Notes what an event says about this server or a peer.
     pub(super) fn note(&mut self, groups: &mut Groups, event: &Event) {
-        let seed = || Random::salt(groups.config.seed, &groups.config.name);
         match *event {
-            Event::WatchPeers { silence } => {
-                self.pairs.start(silence, &groups.config.timers, seed());
-                groups.listen(Channel::Pulse);
-            }
-            Event::WatchFitness if !self.pairs.silence().is_zero() && !self.pairs.ticks_alone => {
-                self.lease = Lease::new(Random::new(seed() ^ groups.now.as_nanos()).bits());
-                (self.pairs.ticks_alone, groups.pace.fitness.is_watched) = (true, true);
-            }
             Event::Connected(peer) => {
                 self.lease.ask(peer, groups.now);
                 self.greet(groups, peer);
@@ -128,7 +135,7 @@ impl Watch {
 
     /// Sends the pulses and counts the silence of peers, if a tick is due. Returns whether it was.
     pub(super) fn tick(&mut self, groups: &mut Groups, shard: ShardStatus) -> bool {
-        if self.pairs.deadline().is_none_or(|due| groups.now < due) {
+        if groups.now < self.pairs.deadline() {
             return false;
         }
         let max_message = groups.config.limits.peer_message.get().saturating_sub(VITALS_BYTES);
@@ -145,25 +152,24 @@ impl Watch {
         groups: &mut Groups,
         from: PeerId,
         pulse: Pulse,
-        vitals: Option<Vitals>,
+        vitals: Vitals,
     ) {
         let mut outcome = self.pairs.receive(groups.now, from, pulse);
         let changes = core::mem::take(&mut outcome.received);
         self.follow_pairs(groups, outcome);
         self.schedule_review().sleep.extend(changes.into_iter().map(|change| (from, change)));
-        if !groups.pace.fitness.is_watched || !self.pairs.is_watched(from) {
+        if !self.pairs.is_watched(from) {
             return;
         }
-        if groups.pace.fitness.receive(from, vitals.as_ref()) {
+        if groups.pace.fitness.receive(from, &vitals) {
             self.schedule_review().suspects.push((from, Duration::ZERO));
         }
-        if let Some(vitals) = vitals.as_ref().filter(|_| !groups.pace.cluster.knows_assignments) {
+        if !groups.pace.cluster.knows_assignments {
             let lag = vitals.wall.since(groups.wall_time());
             groups.pace.cluster.clock_lag = groups.pace.cluster.clock_lag.max(lag);
         }
-        if let Some(age) = vitals.as_ref().map(|it| groups.wall_time().since(it.wall))
-            && groups.pace.fitness.clocks.entry(from).or_default().note(age)
-        {
+        let age = groups.wall_time().since(vitals.wall);
+        if groups.pace.fitness.clocks.entry(from).or_default().note(age) {
             self.schedule_review().clocks.push(from);
         }
         if self.lease.receive(from, vitals) {
@@ -187,16 +193,11 @@ impl Watch {
     }
 
     fn send_pulse(&self, groups: &mut Groups, to: PeerId, pulse: Pulse) {
-        let control = if groups.pace.fitness.is_watched {
-            let (condition, misses_recipient) = (groups.pace.fitness.own, self.pairs.is_quiet(to));
-            let (wall, lease) = (groups.wall_time(), self.lease.vitals(to, groups.now));
-            let revision = Revision::CURRENT;
-            let vitals = Vitals { condition, misses_recipient, wall, revision, ..lease };
-            Control::Vitals(groups.me, pulse, vitals)
-        } else {
-            Control::Pulse(groups.me, pulse)
-        };
-        groups.send_control(to, &control);
+        let (condition, misses_recipient) = (groups.pace.fitness.own, self.pairs.is_quiet(to));
+        let (wall, lease) = (groups.wall_time(), self.lease.vitals(to, groups.now));
+        let revision = Revision::CURRENT;
+        let vitals = Vitals { condition, misses_recipient, wall, revision, ..lease };
+        groups.send_control(to, &Control::Vitals(groups.me, pulse, vitals));
     }
 
     /// Sends a pulse without waiting for the next tick.
@@ -212,7 +213,7 @@ impl Watch {
             self.schedule_review();
         }
         let Some(mut news) = self.news.take() else { return };
-        news.hands_over = host.groups.pace.fitness.is_watched && self.judge(host, ledger, shard);
+        news.hands_over = self.judge(host, ledger, shard);
         news.suspects.iter().for_each(|(peer, silence)| host.groups.suspect(*peer, *silence));
         if news.hands_over {
             self.handover.tick(&mut host.groups);

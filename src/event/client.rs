@@ -52,11 +52,8 @@ pub enum ClientEvent {
         /// The reply subject, or empty.
         reply: Bytes,
     },
-    /// All ack and flow control subjects are to name the domain and the account, as with
-    /// nats-server's feature flag `js_ack_fc_v2`. Send it after the options, before any group opens.
-    UseLongAckSubjects,
-    /// The node is to serve these accounts too, which are numbered from 1. Send it after the
-    /// options, and again to change limits or to append accounts. It needs a meta group and a leaf connection, and is
+    /// The node is to serve these accounts too, which are numbered from 1. Send it before any group
+    /// opens, and again to change limits or to append accounts. It needs a meta group and a leaf connection, and is
     /// otherwise ignored with a report, as it is if a name is invalid or repeated.
     ServeAccounts(Vec<AccountOptions>),
     /// An event of the connection of the account with this number. All other events are of the
@@ -128,15 +125,14 @@ pub enum ClientEvent {
     Rationed,
     /// The node may send the large message for which it has asked to this inbox.
     Credit(Bytes),
-    /// Turns [`UseLongAckSubjects`](Self::UseLongAckSubjects) on or off in a running node. Outside a
-    /// domain, the subjects of earlier deliveries stay valid.
+    /// Whether all ack and flow control subjects name the domain and the account, as with nats-server's
+    /// feature flag `js_ack_fc_v2`. Outside a domain, the subjects of earlier deliveries stay valid.
     LongAckSubjects(bool),
     /// The name of the system account, which the infos of replicated streams and consumers then show as
     /// `cluster.traffic_account`.
     TrafficAccount(String),
     /// Only NATS clients read this node's streams, so what none of them waits for may wait for the next
-    /// record. That is a consumer's plain acks, for at most 5 ms. With
-    /// [`Options::one_way_commits`](crate::Options::one_way_commits), it is also a follower's news of a commit,
+    /// record. That is a consumer's plain acks, for at most 5 ms, and a follower's news of a commit,
     /// for at most 1/200 of a heartbeat interval.
     DeferCommits,
     /// Replaces the tiers of all accounts that have any, by their names. They take the place of such an

@@ -95,15 +95,15 @@ pub enum SnapshotFound {
 pub enum RecoveryStatus {
     /// The disk holds every vote and every acknowledged record.
     #[doc(alias = "Intact")]
-    #[default]
     Whole,
     /// Nothing was ever written: either the member or its disk is new.
+    #[default]
     Unknown,
     /// Votes or acknowledged records may be lost.
     #[doc(alias = "Recovering")]
     Impaired(Impairment),
     /// Like `Whole`, for a former member that waits to be added again after a rescue. A node writes it
-    /// only after [`Event::RecoverGroups`](super::Event::RecoverGroups).
+    /// only on a disk that [sets groups aside](crate::DiskFeatures::sets_aside).
     Rejoining,
 }
 

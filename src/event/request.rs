@@ -144,8 +144,8 @@ pub enum Request {
     /// [`AddPeer`](Self::AddPeer) promotes it. Send it again after a restart.
     Learn,
     /// Lists the groups of the whole cluster that cannot elect a leader or have a conflict, as JSON, with
-    /// the state of each replica. Any open group of any node takes it, after
-    /// [`Event::RecoverGroups`](super::Event::RecoverGroups).
+    /// the state of each replica. Any open group of any node takes it, with
+    /// [`DiskFeatures::sets_aside`](crate::DiskFeatures::sets_aside).
     Rescue {
         /// Whether each listed group then continues from its best survivor, which may lose
         /// acknowledged changes. In a conflict, that is the history which serves. The response does not

@@ -27,10 +27,8 @@ impl Departures {
             || raft.others().iter().copied().filter(|it| context.pace.cluster.has_left(*it));
         let lagging =
             || removed().filter(|it| !raft.keeps_up(context, *it) || !fitness.is_responsive(*it));
-        let is_down = |peer: &PeerId| {
-            fitness.of(*peer) >= Some(Unfit::Silent)
-                || fitness.is_watched && !fitness.has_pulsed(*peer)
-        };
+        let is_down =
+            |peer: &PeerId| fitness.of(*peer) >= Some(Unfit::Silent) || !fitness.has_pulsed(*peer);
         Self {
             members: raft.members().size(),
             quorum: raft.members().quorum(),

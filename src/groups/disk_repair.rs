@@ -17,7 +17,7 @@ impl Group {
     /// Returns whether a repair took a step, after which the group must settle again.
     #[inline(always)]
     pub(super) fn repair_disk(&mut self, context: &mut Context<'_>) -> bool {
-        if context.pace.options.repair_logs && advance_alone(self, context) {
+        if advance_alone(self, context) {
             return true;
         }
         if self.member.raft.needs_snapshot() && self.begin_snapshot(context) {

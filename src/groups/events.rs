@@ -35,11 +35,7 @@ impl Groups {
         match event {
             Event::Opened { group, disk } => self.opened(group, disk),
             Event::Connected(peer) => self.peer_connected(peer),
-            Event::Disconnected(peer) => {
-                if self.pace.options.quick_rejoin {
-                    self.suspect(peer, Duration::ZERO);
-                }
-            }
+            Event::Disconnected(peer) => self.suspect(peer, Duration::ZERO),
             Event::Announced { peer, binary_snapshots } => {
                 for group in self.ids().collect::<Vec<_>>() {
                     self.with_stream(group, |stream, cx| {
@@ -107,12 +103,6 @@ impl Groups {
             Event::Machine { group, says } => {
                 self.with(group, |group, cx| group.handle_state_machine_event(cx, says));
             }
-            Event::Assigned { group, sync } => {
-                self.with_stream(group, |stream, _| stream.set_sync(sync));
-            }
-            Event::ConfigurationLogged { group } => {
-                self.with(group, |group, _| group.configure_from_log());
-            }
             Event::SnapshotLoaded { load, part } => {
                 self.with_load(load, |group, cx| {
                     group.member.raft.handle_snapshot_loaded(cx, load, part)
@@ -126,28 +116,12 @@ impl Groups {
             }
             Event::LameDuck => super::recovery::prepare_to_stop(self),
             Event::Stopping => self.pace.is_stopping = true,
-            Event::Options(options) => {
-                if let Some(clients) = options.clients.as_ref().filter(|_| self.cluster.is_empty())
-                {
-                    self.cluster.clone_from(&clients.cluster);
-                }
-                self.pace.options = *options;
-            }
             Event::DiskExhausted(exhausted) => self.pace.disk_exhausted = exhausted,
-            Event::Adapt { memory_budget } => {
-                self.memory.adapt(memory_budget, &self.config.limits);
-                review_memory!(self);
-            }
             Event::Holds(part, bytes) => {
                 self.memory.note_driver(part, bytes);
                 review_memory!(self);
             }
-            Event::EraseRanges => self.pace.erases_ranges = true,
-            Event::CutStreams => self.pace.cuts_streams = true,
-            Event::WorkPerStep(visits) => self.pace.work.set_step(visits),
-            Event::PageIndexes { resident } => self.pace.resident_messages = Some(resident),
             Event::Copies(copies) => super::recovery::Copies::update(self, copies),
-            Event::SaveIndexes => self.pace.saves_indexes = true,
             Event::IndexLoaded { load, index, live } => self.with_read(load, |stream, cx| {
                 stream.with_restore(cx, |it, turn| it.handle_index(turn, load, &index, live));
             }),
@@ -171,7 +145,6 @@ impl Groups {
             Event::CompactLog(group) => {
                 self.with(group, |group, _| group.compaction_requested = true)
             }
-            Event::SelfManaged { group } => self.with(group, Group::set_self_managed),
             Event::WallClockBehind { by } => {
                 self.pace.wall.behind = by;
                 for group in self.ids().collect::<Vec<_>>() {
@@ -183,12 +156,8 @@ impl Groups {
             | Event::Request { .. }
             | Event::Submit { .. }
             | Event::DeadlineReached
-            | Event::WatchPeers { .. }
-            | Event::WatchFitness
-            | Event::RecoverGroups
             | Event::ServersNamed(_)
             | Event::ServerTold { .. }
-            | Event::StartRelay
             | Event::Relay { .. }
             | Event::CancelRelay(_)
             | Event::MetaMembers { .. }
@@ -196,7 +165,6 @@ impl Groups {
             | Event::Generations(_)
             | Event::GenerationsStored
             | Event::ConnectionRefused(_)
-            | Event::Shards(_)
             | Event::Client(_) => {}
         }
     }

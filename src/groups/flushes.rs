@@ -79,8 +79,7 @@ impl Flushes {
 
     /// When the next group may flush, unless a write completes earlier; `None` if none waits.
     pub(super) fn due(&self, now: Time, pace: &Pace) -> Option<Time> {
-        let is_exempt = pace.allowed.adapts && self.speed.is_slow();
-        let max = pace.options.flushes_in_flight.filter(|_| !is_exempt);
+        let max = pace.options.flushes_in_flight.filter(|_| !self.speed.is_slow());
         let is_full = max.is_some_and(|max| self.in_flight.len() >= max.get());
         let oldest = self.in_flight.front().filter(|_| is_full);
         (!self.waiting.is_empty()).then(|| oldest.map_or(now, |(_, until)| now.max(*until)))

@@ -588,9 +588,6 @@ impl Group {
         self.settle_meta(context);
         self.member.raft.note_leader(context.now);
         self.follow_leadership(context);
-        if let StateMachine::Plain(plain) = &mut self.machine {
-            plain.log_capacity(context, &mut self.member.raft);
-        }
         if self.settings.is_some() && self.review_settings(context) {
             self.take_notices(context);
         }
@@ -684,6 +681,7 @@ impl Group {
         self.info.had_leader |= self.member.raft.leader().is_some();
         if let StateMachine::Stream(stream) = &mut self.machine {
             stream.set_others(self.member.raft.others_ever());
+            stream.note_jetwake_members(self.member.raft.has_only_jetwake_members());
             stream.set_members(context, self.member.raft.others());
             stream.set_leader(context, self.member.raft.leader());
             if let Some(leader) = self.member.raft.leader() {

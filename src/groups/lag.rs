@@ -83,10 +83,8 @@ impl Lag {
                 if leader != raft.me() && (self.is_behind || was_behind || is_resizing) =>
             {
                 due.filter(|due| now < *due && self.is_behind == was_behind).unwrap_or_else(|| {
-                    if context.pace.fitness.is_upgraded(leader) != Some(false) {
-                        let (from, applied) = (raft.me(), self.applied(raft));
-                        raft.call_leader(context, &Call::Progress { from, term, applied });
-                    }
+                    let (from, applied) = (raft.me(), self.applied(raft));
+                    raft.call_leader(context, &Call::Progress { from, term, applied });
                     now + heartbeat / 4
                 })
             }
@@ -119,14 +117,12 @@ impl Lag {
         (!self.is_behind && !raft.applies().paused() && !raft.restore_pending()).then_some(applied)
     }
 
-    /// Whether a replica has applied what was committed before the current change of members. Servers of
-    /// release 0.2.0 do not tell.
-    pub(super) fn has_state(&self, context: &Context<'_>, raft: &Raft, peer: PeerId) -> bool {
-        let fitness = &context.pace.fitness;
+    /// Whether a replica has applied what was committed before the current change of members.
+    pub(super) fn has_state(&self, raft: &Raft, peer: PeerId) -> bool {
         let applied = match self.reports.get(&peer) {
             _ if peer == raft.me() => self.applied(raft),
             Some((applied, _)) => *applied,
-            None => return !fitness.is_watched || fitness.is_upgraded(peer) == Some(false),
+            None => return false,
         };
         applied >= Some(self.stage.1)
     }

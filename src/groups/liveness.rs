@@ -34,16 +34,13 @@ impl Group {
 impl Groups {
     pub(super) fn peer_connected(&mut self, peer: PeerId) {
         super::recovery::peer_connected(self, peer);
-        if self.pace.options.quick_rejoin {
-            let me = self.me;
-            for id in
-                self.select(|it| it.member.raft.leader().is_none_or(|of| of == peer || of == me))
-            {
-                self.with(id, |group, cx| {
-                    group.member.raft.peer_connected(cx, peer);
-                    group.stream_mut().into_iter().for_each(|it| it.peer_connected(cx, peer));
-                });
-            }
+        let me = self.me;
+        for id in self.select(|it| it.member.raft.leader().is_none_or(|of| of == peer || of == me))
+        {
+            self.with(id, |group, cx| {
+                group.member.raft.peer_connected(cx, peer);
+                group.stream_mut().into_iter().for_each(|it| it.peer_connected(cx, peer));
+            });
         }
     }
 

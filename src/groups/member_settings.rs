@@ -132,7 +132,7 @@ impl MemberSettings {
 }
 
 impl Group {
-    /// Handles [`Event::SelfManaged`](crate::event::Event::SelfManaged).
+    /// Prepares a configured group that is not [shared](crate::Setup::shared).
     pub(super) fn set_self_managed(&mut self, context: &mut Context<'_>) {
         self.member.raft.set_self_managed();
         self.configure_from_log();

@@ -36,7 +36,7 @@ const MIN_SHARE: u64 = 1 << 20;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemoryUse {
-    /// The budget from [`Event::Adapt`](crate::Event::Adapt).
+    /// See [`Setup::memory_budget`](crate::Setup::memory_budget).
     pub budget: Option<ByteCount>,
     /// The messages of streams in memory, with an estimate of their overhead.
     pub streams: ByteCount,
@@ -60,7 +60,8 @@ pub struct MemoryUse {
 /// The memory of one part of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
-    adapts: bool,
+    /// Whether this is a shard's. The coordinator keeps no ledger.
+    is_kept: bool,
     ledger: Ledger,
     /// What the groups hold, and what the shard holds beside them.
     of_groups: Held,
@@ -80,8 +81,8 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    pub(super) fn adapt(&mut self, budget: Option<ByteCount>, configured: &Limits) {
-        (self.adapts, self.is_stale) = (true, true);
+    pub(super) fn start(&mut self, budget: Option<ByteCount>, configured: &Limits) {
+        (self.is_kept, self.is_stale) = (true, true);
         self.ledger = Ledger::new(budget.map(ByteCount::get));
         self.derive_limits(configured);
     }
@@ -174,7 +175,7 @@ impl Memory {
         allowed: &Allowances,
         configured: &Limits,
     ) -> u64 {
-        if allowed.adapts {
+        if self.is_kept {
             let max = if self.is_short { configured.log_cache.get() / SHORT } else { u64::MAX };
             LogMemory::evict(&mut group.member.raft, allowed.spares_records, max);
         }
@@ -184,7 +185,7 @@ impl Memory {
         }
         let before = replace(&mut group.cost, cost);
         self.of_groups.replace(&before, &cost);
-        if allowed.adapts { cost.distance(&before) } else { 0 }
+        if self.is_kept { cost.distance(&before) } else { 0 }
     }
 
     pub(super) fn remove(&mut self, group: &Group) {
@@ -198,7 +199,7 @@ impl Memory {
         configured: &Limits,
         listener: Option<&mut Outbox>,
     ) {
-        if !self.adapts {
+        if !self.is_kept {
             return;
         }
         let all = self.own() + self.elsewhere;
@@ -251,7 +252,7 @@ impl Memory {
     /// The allowances that change only with the ledger's limits.
     fn allowances(&self, all: &Held, configured: &Limits) -> Allowances {
         let small_records = configured.log_catchup_records();
-        let usual = Allowances { adapts: true, small_records, ..Allowances::default() };
+        let usual = Allowances { small_records, ..Allowances::default() };
         let ledger = &self.ledger;
         if ledger.budget().is_none() {
             return usual;
@@ -306,7 +307,7 @@ impl Thresholds {
         let (full, allowed) = (group.log_before_snapshot(context), context.pace.allowed);
         // The cost of an application's snapshot is unknown.
         let is_plain = matches!(group.machine, StateMachine::Plain(_));
-        let (usual, forced) = if !allowed.adapts || !group.in_memory || is_plain {
+        let (usual, forced) = if !group.in_memory || is_plain {
             (full, 0)
         } else if !allowed.spares_records {
             (limit / SHORT_MEMORY_LOG, limit / SHORT_MEMORY_LOG_IN_CATCHUP)

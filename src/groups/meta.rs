@@ -61,7 +61,7 @@ impl Group {
             context.now,
             self.member.raft.is_current() || self.member.raft.renumbers_to().is_some() && has_all(),
         );
-        if !context.pace.fitness.is_watched || !self.member.raft.is_self_managed() {
+        if !self.member.raft.is_self_managed() {
             // Only a node with a lease follows them.
             meta.deletions.pending = Vec::new();
         }

@@ -13,7 +13,9 @@ use crate::event::Opened;
 use crate::exchange::ToShard;
 use crate::ids::PeerId;
 use crate::internal::submitted::Submitted;
+use crate::node::Setup;
 use crate::raft::Founding;
+use crate::time::Time;
 
 #[derive(Debug)]
 pub(crate) struct MetaHost {
@@ -36,8 +38,8 @@ impl MetaHost {
         !self.mail.is_empty() || !self.groups.out.for_other_part.is_empty()
     }
 
-    pub(crate) fn new(config: Config) -> Self {
-        let mut groups = Groups::new(config, None);
+    pub(crate) fn new(now: Time, config: Config, setup: &Setup) -> Self {
+        let mut groups = Groups::new(now, config, setup, None);
         groups.out.submitted = Submitted::of_coordinator();
         Self { groups, mail: VecDeque::new(), is_view_stale: true }
     }

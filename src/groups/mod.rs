@@ -82,7 +82,9 @@ use crate::context::Context;
 use crate::exchange::ToCoordinator;
 use crate::ids::{GroupId, GroupName, PeerId};
 use crate::internal::open_batches::OpenBatches;
+use crate::ledger::Part;
 use crate::limits::Limits;
+use crate::node::Setup;
 use crate::outbox::Outbox;
 use crate::pace::Pace;
 use crate::raft::{Health, ProposeError};
@@ -122,11 +124,13 @@ macro_rules! review_memory {
         memory.count_shared(budget.total(), out, assignments);
         memory.review(&mut pace.allowed, &config.limits, siblings.is_home().then_some(&mut *out));
         if siblings.workers == 0 {
-            use $crate::ledger::Part;
-            let max = memory.limit(Part::Catchups, config.limits.stream_catchups_in_flight);
+            let max = memory
+                .limit($crate::ledger::Part::Catchups, config.limits.stream_catchups_in_flight);
             $crate::groups::size_budget(budget, max.max(1), &config.limits);
             if let Some(clients) = pace.options.clients.as_ref().filter(|_| out.clients.enabled) {
-                out.clients.recent.resize(memory.limit(Part::Recent, clients.cache));
+                out.clients
+                    .recent
+                    .resize(memory.limit($crate::ledger::Part::Recent, clients.cache));
             }
         }
     }};
@@ -196,7 +200,12 @@ pub(crate) fn size_budget(budget: &mut Budget, max: u64, limits: &Limits) {
 
 impl Groups {
     /// Creates the meta group of a valid configuration, or for the home shard all its other groups.
-    pub(crate) fn new(config: Config, shard: Option<siblings::Siblings>) -> Self {
+    pub(crate) fn new(
+        now: Time,
+        config: Config,
+        setup: &Setup,
+        shard: Option<siblings::Siblings>,
+    ) -> Self {
         let (is_coordinator, siblings) = (shard.is_none(), shard.unwrap_or_default());
         let seed = Random::salt(config.seed, &config.name);
         let me = PeerId::from_name(&config.name);
@@ -214,7 +223,7 @@ impl Groups {
             siblings,
             budget: budget(&config.limits),
             memory: memory::Memory::default(),
-            pace: Pace::default(),
+            pace: Pace::new(setup.options.clone(), setup.disk),
             batches: OpenBatches::default(),
             usage: Usage::default(),
             footprint: footprint::Footprint::default(),
@@ -242,10 +251,14 @@ impl Groups {
         {
             groups.out.canary = groups.config.limits.canary;
         }
+        groups.out.is_of_worker = !groups.siblings.is_home();
         for (index, config) in (0_u32..).zip(groups.config.groups.clone()) {
             if let GroupKind::Meta(meta) = &config.kind {
                 groups.meta = Some(GroupId(index));
                 groups.cluster.clone_from(&meta.cluster);
+                if setup.shared(GroupId(index)).is_none() {
+                    groups.pace.options.server.get_or_insert_default();
+                }
             } else if !groups.siblings.is_home() {
                 continue;
             }
@@ -254,7 +267,31 @@ impl Groups {
                 groups.add_group(GroupId(index), NewGroup::from(&config));
             }
         }
+        if let Some(clients) = setup.options.clients.as_ref().filter(|_| groups.cluster.is_empty())
+        {
+            groups.cluster.clone_from(&clients.cluster);
+        }
+        groups.set_time(now);
+        groups.prepare_configured(setup);
         groups
+    }
+
+    /// Tells each configured group whether nats-servers may be among its members.
+    fn prepare_configured(&mut self, setup: &Setup) {
+        for id in self.ids().collect::<Vec<_>>() {
+            match setup.shared(id).map(|shared| shared.sync.clone()) {
+                None => self.with(id, Group::set_self_managed),
+                Some(Some(sync)) => self.with_stream(id, |stream, _| stream.set_sync(sync)),
+                Some(None) => {}
+            }
+        }
+    }
+
+    /// Starts a shard's ledger.
+    pub(crate) fn limit_memory(&mut self, setup: &Setup) {
+        self.memory.start(setup.memory_budget, &self.config.limits);
+        self.memory.note_driver(Part::Process, setup.process_memory);
+        review_memory!(self);
     }
 
     fn add_group(&mut self, id: GroupId, new: NewGroup) {

@@ -13,7 +13,7 @@ use super::{error_answer, refusal};
 use crate::command::{Answer, CheckpointUpdate, Command, Report, Success};
 use crate::context::Context;
 use crate::event::SessionCapacity;
-use crate::ids::{GroupId, Index, RequestId, Term};
+use crate::ids::{GroupId, Index, RequestId};
 use crate::machine::{SessionId, identity_of};
 use crate::outbox::Outbox;
 use crate::raft::{Committed, Installed, Raft};
@@ -71,8 +71,6 @@ pub(crate) struct Plain {
     pub(crate) lag: Lag,
     pub(super) tenure: Tenure,
     pub(super) sessions: Option<SessionCapacity>,
-    /// The last term in which this leader has logged that capacity.
-    capacity_logged: Option<Term>,
     /// Whether the state machine has named this group as its own.
     pub(super) is_identified: bool,
     /// The last record that the state machine held at its start, until the log is known to have it.
@@ -167,22 +165,12 @@ impl Plain {
         proposed.map_err(refusal)
     }
 
-    /// The entry to log in place of one that opens a session, once every replica can read it.
+    /// The entry to log in place of one that opens a session.
     fn opening(&self, context: &mut Context<'_>, raft: &Raft, entry: &Bytes) -> Option<Bytes> {
-        terms(context, raft, self.sessions.filter(|_| *entry == SessionId::OPEN)?, true)
-    }
-
-    /// Ends the rules of release 0.2.0 for sessions as soon as this leader can. When the first session is
-    /// opened, a member may be down, and its release unknown.
-    pub(super) fn log_capacity(&mut self, context: &mut Context<'_>, raft: &mut Raft) {
-        if let Some(capacity) = self.sessions.filter(|it| it.has_old_replicas)
-            && raft.leadership() > self.capacity_logged
-            && let Some(entry) = terms(context, raft, capacity, false)
-            && self.append(context, raft, None, &entry).is_ok()
-        {
-            self.forwarded();
-            self.capacity_logged = raft.leadership();
-        }
+        let capacity = self.sessions.filter(|_| *entry == SessionId::OPEN)?;
+        // A node may restart with the same seed.
+        let seed = context.random.bits() ^ context.now.as_nanos() ^ identity_of(raft.name());
+        Some(SessionId::opening(capacity.sessions, seed))
     }
 
     /// Responds to the proposals whose time has ended. They may still be committed.
@@ -343,21 +331,6 @@ impl Plain {
             out.answer(id, error_answer(ApiError::CLUSTER_NOT_AVAIL));
         }
     }
-}
-
-/// The entry with the capacity of sessions, unless a replica may be unable to read it.
-fn terms(
-    context: &mut Context<'_>,
-    raft: &Raft,
-    capacity: SessionCapacity,
-    opens: bool,
-) -> Option<Bytes> {
-    if capacity.has_old_replicas && !context.pace.fitness.are_upgraded(raft.others()) {
-        return None;
-    }
-    // A node may restart with the same seed.
-    let seed = context.random.bits() ^ context.now.as_nanos() ^ identity_of(raft.name());
-    Some(SessionId::terms(capacity.sessions, seed, opens))
 }
 
 /// Halts a member whose state machine has data that `why` shows may be another group's.

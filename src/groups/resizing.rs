@@ -310,9 +310,7 @@ impl Group {
             StateMachine::Stream(stream) => {
                 stream.has_all(peer, self.member.raft.snapshot_sent(peer))
             }
-            StateMachine::Plain(plain) if drops_any => {
-                plain.lag.has_state(context, &self.member.raft, peer)
-            }
+            StateMachine::Plain(plain) if drops_any => plain.lag.has_state(&self.member.raft, peer),
             // Other groups have no data besides their log and snapshot.
             _ => true,
         };

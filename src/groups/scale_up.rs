@@ -20,7 +20,7 @@ impl Group {
     pub(super) fn admit_joining(&mut self, context: &mut Context<'_>) {
         let Some((peer, since)) = self.member.raft.held_back() else { return };
         if let StateMachine::Plain(plain) = &self.machine
-            && plain.lag.has_state(context, &self.member.raft, peer)
+            && plain.lag.has_state(&self.member.raft, peer)
         {
             self.member.raft.admit(context, peer);
         }

@@ -30,7 +30,7 @@ impl Group {
             return;
         };
         match event {
-            StateMachineEvent::StartedAs { applied, window, identity, sessions } => {
+            StateMachineEvent::Started { applied, window, identity, sessions } => {
                 (plain.sessions, plain.is_identified) = (sessions, identity.is_some());
                 if identity.is_some_and(|it| it != identity_of(self.member.raft.name())) {
                     return refuse_state(
@@ -40,19 +40,13 @@ impl Group {
                         "belongs to another group",
                     );
                 }
-                self.handle_state_machine_event(
-                    context,
-                    StateMachineEvent::Started { applied, window },
-                );
-            }
-            StateMachineEvent::Served { .. } => plain.lag.is_blocked = false,
-            StateMachineEvent::Started { applied, window } => {
                 (plain.window, plain.lag.is_watched) = (Some(window.get()), true);
                 if self.member.raft.is_opening() {
                     plain.recovered = applied;
                     plain.has_state |= applied > Index::ZERO;
                 }
             }
+            StateMachineEvent::Served { .. } => plain.lag.is_blocked = false,
             StateMachineEvent::Failed(why) => {
                 self.member.raft.lagging.has_failed_alone |=
                     !self.member.raft.is_opening() && !self.member.raft.stands_aside();

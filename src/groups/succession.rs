@@ -147,8 +147,7 @@ impl Succession {
     fn can_drain(group: &Group, context: &Context<'_>) -> bool {
         let (raft, fitness) = (&group.member.raft, &context.pace.fitness);
         let responsive = raft.others().iter().filter(|it| fitness.is_responsive(**it)).count();
-        fitness.is_watched
-            && !context.pace.is_stopping
+        !context.pace.is_stopping
             && group.leading.is_some()
             && !matches!(group.machine, StateMachine::Plain(_))
             && (group.in_memory || fitness.own.unfit < Some(Unfit::HungDisk))

@@ -39,15 +39,12 @@ impl View {
         changes
     }
 
-    pub(crate) fn update(
-        groups: &mut Groups,
-        ClusterView { peers, facts, outdated, meta }: ClusterView,
-    ) {
+    pub(crate) fn update(groups: &mut Groups, ClusterView { peers, facts, meta }: ClusterView) {
         let has_learned = facts.knows_assignments && !groups.pace.cluster.knows_assignments;
         let has_rollback = facts.last_rollback() > groups.pace.cluster.last_rollback();
         let may_list = facts.keeps_generations && !groups.pace.cluster.keeps_generations;
         let has_new_members = facts.meta_members != groups.pace.cluster.meta_members;
-        (groups.peers, groups.pace.cluster, groups.pace.outdated) = (peers, facts, outdated);
+        (groups.peers, groups.pace.cluster) = (peers, facts);
         if may_list && groups.siblings.is_home() {
             recovery::Copies::refresh(groups);
         }

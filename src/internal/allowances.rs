@@ -6,11 +6,9 @@ use crate::limits::Limits;
 /// The bytes up to which the records of a window count as small.
 const SMALL_RECORDS: u64 = 256 << 10;
 
-/// The default is that of a node without [`Event::Adapt`](crate::event::Event::Adapt).
+/// The default is that of a part without a ledger.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Allowances {
-    /// Whether the node has had that event.
-    pub(crate) adapts: bool,
     /// The records that a catchup may have in flight according to the configured limits.
     pub(crate) small_records: u64,
     /// Whether a log may keep records that only a lagging follower needs.

@@ -9,9 +9,7 @@ use crate::wire::control::generation::Origin;
 /// The facts that do not come from a group's own disk.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClusterFacts {
-    /// See [`Event::RecoverGroups`](crate::event::Event::RecoverGroups).
-    pub(crate) recovers: bool,
-    /// See [`Event::Generations`](crate::event::Event::Generations).
+    /// Whether the node has its disk's [record](crate::Event::Generations).
     pub(crate) keeps_generations: bool,
     /// The server's first start on this disk, if that is known and the disk never went back in time.
     pub(crate) disk_since: Option<Time>,

@@ -56,7 +56,8 @@ impl Host {
     pub(crate) fn new(limits: Limits, timers: Timers, seed: u64) -> Self {
         // A peer has one catchup here, whose window is its share.
         let budget = Budget::new(limits.stream_catchups_in_flight.get(), u64::MAX);
-        let (out, pace, batches) = Default::default();
+        let (out, batches) = Default::default();
+        let pace = Pace::new(crate::Options::default(), crate::DiskFeatures::NONE);
         Self { limits, timers, random: Random::new(seed), out, budget, pace, batches }
     }
 

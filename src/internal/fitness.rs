@@ -11,18 +11,16 @@ use crate::internal::clock_lead::ClockLead;
 use crate::internal::pairs::Pairs;
 use crate::sorted::{SortedMap, SortedSet};
 use crate::time::{Duration, Time};
-use crate::wire::control::{Condition, Revision, Unfit, Vitals};
+use crate::wire::control::{Condition, Unfit, Vitals};
 
 /// The ticks for which a peer must go on missing this node's pulses after it first said so.
 const DEAF_TICKS: u32 = 4;
 /// The time for a write below which no disk counts as slow.
 pub(crate) const SLOW_WRITE: Duration = Duration::from_millis(100);
 
-/// The fitness of this server and of its peers. All are fit unless the node watches them.
+/// The fitness of this server and of its peers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fitness {
-    /// See [`Event::WatchFitness`](crate::event::Event::WatchFitness).
-    pub(crate) is_watched: bool,
     /// What this server tells its peers.
     pub(crate) own: Condition,
     /// Whether no peer's messages arrive. They may be down, so each peer judges that for itself.
@@ -40,8 +38,6 @@ struct Peer {
     reported: Condition,
     /// The ticks since it began to say that it misses this node's messages.
     missing_for: Option<u32>,
-    /// `None` if it sends no vitals.
-    revision: Option<Revision>,
     is_deaf: bool,
     is_silent: bool,
     /// Whether its connection has closed since its last pulse.
@@ -74,27 +70,6 @@ impl Fitness {
     /// Whether a peer has sent a pulse since this node started.
     pub(crate) fn has_pulsed(&self, peer: PeerId) -> bool {
         self.peers.contains_key(&peer)
-    }
-
-    /// Whether a peer's release sends vitals; `None` before its first pulse.
-    pub(crate) fn is_upgraded(&self, peer: PeerId) -> Option<bool> {
-        Some(self.peers.get(&peer)?.revision.is_some())
-    }
-
-    /// Whether these peers are known to be [upgraded](Self::is_upgraded), and none is known not to be.
-    pub(crate) fn are_upgraded(&self, peers: &[PeerId]) -> bool {
-        self.have_revision(peers, Revision::default())
-    }
-
-    /// Whether these peers are known to have a revision, and none is known to lack it.
-    pub(crate) fn have_revision(&self, peers: &[PeerId], revision: Revision) -> bool {
-        peers.iter().all(|it| self.has_pulsed(*it))
-            && self.peers.values().all(|it| it.revision >= Some(revision))
-    }
-
-    /// Whether one peer is known to have a revision.
-    pub(crate) fn has_revision(&self, peer: PeerId, revision: Revision) -> bool {
-        self.peers.get(&peer).is_some_and(|peer| peer.revision >= Some(revision))
     }
 
     pub(crate) fn unfit_peers(&self) -> impl Iterator<Item = (PeerId, Unfit)> {
@@ -155,24 +130,17 @@ impl Fitness {
     }
 
     /// Handles a watched peer's pulse. Returns whether the peer has just turned out to be deaf.
-    pub(crate) fn receive(&mut self, from: PeerId, vitals: Option<&Vitals>) -> bool {
+    pub(crate) fn receive(&mut self, from: PeerId, vitals: &Vitals) -> bool {
         let peer = self.peers.entry(from).or_default();
-        let misses = vitals.is_some_and(|it| it.misses_recipient);
-        let missing_for = misses.then(|| peer.missing_for.unwrap_or(0));
+        let missing_for = vitals.misses_recipient.then(|| peer.missing_for.unwrap_or(0));
         let (was_deaf, is_deaf) = (peer.is_deaf, missing_for >= Some(DEAF_TICKS));
-        let reported = vitals.map(|it| it.condition).unwrap_or_default();
+        let reported = vitals.condition;
         match reported.unfit {
             Some(Unfit::LameDuck) => _ = self.retired.insert(from),
             Some(Unfit::Stopped) => {}
             _ => _ = self.retired.remove(&from),
         }
-        *peer = Peer {
-            reported,
-            missing_for,
-            revision: vitals.map(|it| it.revision),
-            is_deaf,
-            ..Peer::default()
-        };
+        *peer = Peer { reported, missing_for, is_deaf, ..Peer::default() };
         self.is_isolated = false;
         is_deaf && !was_deaf
     }

@@ -17,7 +17,6 @@ pub(crate) mod hashed;
 pub(crate) mod opaque_box;
 pub(crate) mod open_batches;
 pub mod outbox;
-pub(crate) mod outdated;
 pub mod pace;
 pub(crate) mod pairs;
 pub mod random;

@@ -8,19 +8,19 @@ use crate::internal::allowances::Allowances;
 use crate::internal::cluster_facts::ClusterFacts;
 use crate::internal::contacts::Contacts;
 use crate::internal::fitness::Fitness;
-use crate::internal::outdated::Outdated;
 use crate::internal::work::Scheduler;
-use crate::options::Options;
+use crate::options::{DiskFeatures, Options};
 use crate::sorted::SortedSet;
 use crate::time::{Time, WallClock};
 
 /// Allocates time slots to a node's streams. It also carries node-wide state to the groups, because
 /// [`Context`](crate::context::Context) is exhaustive and cannot get new fields.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Pace {
     pub(crate) next: Time,
     pub(crate) wall: WallClock,
     pub(crate) options: Options,
+    pub(crate) disk: DiskFeatures,
     pub(crate) allowed: Allowances,
     pub(crate) pairs: Contacts,
     pub(crate) fitness: Fitness,
@@ -43,27 +43,45 @@ pub struct Pace {
     pub(crate) has_ample_room: bool,
     /// During a stream's step, whether a limit counts publishes in flight of its account's other streams.
     pub(crate) account_has_arrivals: bool,
-    pub(crate) outdated: Outdated,
     pub(crate) cluster: ClusterFacts,
     pub(crate) work: Scheduler,
-    /// See [`Event::PageIndexes`](crate::event::Event::PageIndexes).
-    pub(crate) resident_messages: Option<u64>,
-    /// See [`Event::SaveIndexes`](crate::event::Event::SaveIndexes).
-    pub(crate) saves_indexes: bool,
-    /// See [`Event::CutStreams`](crate::event::Event::CutStreams).
-    pub(crate) cuts_streams: bool,
     /// See [`ClientEvent::DeferCommits`](crate::event::ClientEvent::DeferCommits).
     pub(crate) defers_commits: bool,
-    /// See [`Event::EraseRanges`](crate::event::Event::EraseRanges).
-    pub(crate) erases_ranges: bool,
     /// The streams whose index may have pages.
     pub(crate) paging: SortedSet<GroupId>,
 }
 
 impl Pace {
-    /// Sets the options, for a test that runs a group without a node.
-    pub fn set_options(&mut self, options: Options) {
-        self.options = options;
+    /// Creates the state of a node that has just started.
+    pub fn new(options: Options, disk: DiskFeatures) -> Self {
+        Self {
+            next: Time::ZERO,
+            wall: WallClock::default(),
+            work: Scheduler::new(options.work_per_step),
+            options,
+            disk,
+            allowed: Allowances::default(),
+            pairs: Contacts::default(),
+            fitness: Fitness::default(),
+            disk_full: false,
+            is_stopping: false,
+            disk_exhausted: false,
+            stored: [0; 2],
+            uncounted: SortedSet::new(),
+            stored_elsewhere: [0; 2],
+            is_counting_elsewhere: false,
+            arriving: [0; 2],
+            has_ample_room: false,
+            account_has_arrivals: false,
+            cluster: ClusterFacts::default(),
+            defers_commits: false,
+            paging: SortedSet::new(),
+        }
+    }
+
+    /// The messages whose index a stream keeps in memory; `None` if the disk has no pages.
+    pub(crate) fn resident_messages(&self) -> Option<u64> {
+        self.disk.pages.then_some(self.options.resident_messages)
     }
 
     /// The bytes of messages in all shards: those in memory, and those in files.
@@ -91,7 +109,8 @@ mod tests {
 
     #[test]
     fn turns_are_apart_and_none_is_saved_up() {
-        let (mut pace, second) = (Pace::default(), Duration::from_secs(1));
+        let (mut pace, second) =
+            (Pace::new(Options::default(), DiskFeatures::NONE), Duration::from_secs(1));
         let at = |seconds| Time::ZERO + second * seconds;
         assert_eq!([10, 10, 11].map(|now| pace.turn(at(now), second)), [10, 11, 12].map(at));
         assert_eq!([20, 20].map(|now| pace.turn(at(now), second)), [20, 21].map(at));

@@ -33,11 +33,9 @@ const UNPAIRED_TICKS: u32 = 4;
 const FORGET_TICKS: u32 = 1024;
 
 /// This node's side of each pair.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Pairs {
-    /// Whether the ticks go on without a peer, because they also time the disk.
-    pub(crate) ticks_alone: bool,
-    /// The time between ticks; zero unless the node watches its peers.
+    /// The time between ticks. They go on without a peer, because they also time the disk.
     interval: Duration,
     /// The ticks after which a peer is silent.
     limit: u32,
@@ -114,13 +112,13 @@ impl Pair {
 }
 
 impl Pairs {
-    /// Starts to watch the peers. A sleeping group must fail no later than its timers allow.
-    pub(crate) fn start(&mut self, silence: Duration, timers: &Timers, seed: u64) {
-        self.seed = seed;
+    /// Shortens `silence`, so that a sleeping group fails no later than its timers allow.
+    pub(crate) fn new(silence: Duration, timers: &Timers, seed: u64) -> Self {
         let silence = silence.min(timers.election_max).min(timers.lost_quorum);
-        self.interval = (silence / MIN_PULSES).min(timers.heartbeat).max(Duration::from_millis(1));
-        let ticks = silence.as_nanos() / self.interval.as_nanos();
-        self.limit = u32::try_from(ticks).unwrap_or(u32::MAX).max(MIN_PULSES);
+        let interval = (silence / MIN_PULSES).min(timers.heartbeat).max(Duration::from_millis(1));
+        let ticks = silence.as_nanos() / interval.as_nanos();
+        let limit = u32::try_from(ticks).unwrap_or(u32::MAX).max(MIN_PULSES);
+        Self { interval, limit, next_tick: Time::ZERO, seed, peers: SortedMap::new() }
     }
 
     /// The least time without a message after which a peer counts as silent.
@@ -128,12 +126,10 @@ impl Pairs {
         self.interval * self.limit
     }
 
-    /// Watches the members of a group, if the node watches any peer.
+    /// Watches the members of a group.
     pub(crate) fn watch(&mut self, peers: &[PeerId]) {
-        if !self.interval.is_zero() {
-            for peer in peers {
-                self.peers.entry(*peer).or_default();
-            }
+        for peer in peers {
+            self.peers.entry(*peer).or_default();
         }
     }
 
@@ -158,8 +154,8 @@ impl Pairs {
         self.peers.remove(&peer);
     }
 
-    pub(crate) fn deadline(&self) -> Option<Time> {
-        (self.ticks_alone || !self.peers.is_empty()).then_some(self.next_tick)
+    pub(crate) fn deadline(&self) -> Time {
+        self.next_tick
     }
 
     /// Copies the state of the pairs, for a shard.
@@ -199,7 +195,7 @@ impl Pairs {
     /// changes ends.
     pub(crate) fn tick(&mut self, now: Time, max_message: u64, max_unacked: usize) -> Outcome {
         let mut outcome = Outcome::default();
-        if self.deadline().is_none_or(|due| now < due) {
+        if now < self.next_tick {
             return outcome;
         }
         self.next_tick = now + self.interval;

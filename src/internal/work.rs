@@ -9,9 +9,6 @@ use core::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::time::{Duration, Time};
 
-/// The visits of one step, unless [`Event::WorkPerStep`](crate::event::Event::WorkPerStep) sets
-/// another number.
-const DEFAULT_STEP: u32 = 4096;
 /// The visits that the removal of one message counts as.
 const REMOVAL: u32 = 4;
 /// The visits that freeing one item of [`Garbage`] counts as.
@@ -142,13 +139,6 @@ pub(crate) struct Scheduler {
     free_at: Time,
 }
 
-impl Default for Scheduler {
-    fn default() -> Self {
-        let (meter, garbage) = Default::default();
-        Self { meter, step: DEFAULT_STEP, last: None, searched: None, garbage, free_at: Time::ZERO }
-    }
-}
-
 impl fmt::Debug for Scheduler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Scheduler").field("step", &self.step).finish_non_exhaustive()
@@ -156,8 +146,10 @@ impl fmt::Debug for Scheduler {
 }
 
 impl Scheduler {
-    pub(crate) fn set_step(&mut self, visits: u32) {
-        self.step = visits.max(REMOVAL);
+    /// See [`Options::work_per_step`](crate::Options::work_per_step).
+    pub(crate) fn new(visits: u32) -> Self {
+        let (meter, garbage, step) = (Meter::default(), VecDeque::new(), visits.max(REMOVAL));
+        Self { meter, step, last: None, searched: None, garbage, free_at: Time::ZERO }
     }
 
     /// The visits of one step.
@@ -235,7 +227,7 @@ mod tests {
 
     #[test]
     fn operations_that_are_due_together_take_turns() {
-        let mut scheduler = Scheduler::default();
+        let mut scheduler = Scheduler::new(4096);
         let mut due = [0, 1, 2].map(|operation| (Time::ZERO, operation));
         let mut order = Vec::new();
         for turn in 1..=6 {

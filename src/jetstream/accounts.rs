@@ -301,9 +301,7 @@ impl Accounts {
                     account.handle(groups, *event)
                 });
             }
-            ClientEvent::Stopping
-            | ClientEvent::UseLongAckSubjects
-            | ClientEvent::LongAckSubjects(_) => {
+            ClientEvent::Stopping | ClientEvent::LongAckSubjects(_) => {
                 self.with_each(groups, |account, groups| account.handle(groups, event.clone()));
             }
             event => self.global.handle(groups, event),

@@ -83,7 +83,8 @@ impl JetStream {
 
     /// Handles an event of the connection for clients.
     fn handle(&mut self, groups: &mut Groups, event: ClientEvent) {
-        if !groups.out.clients.enabled {
+        // A server without clients has tags and a capacity too.
+        if !groups.out.clients.enabled && !matches!(event, ClientEvent::Capacity(_)) {
             return;
         }
         match event {
@@ -103,7 +104,6 @@ impl JetStream {
                 self.hear(groups, ToShard::Interest(self.parts.link.number, subject));
             }
             ClientEvent::Discarded { subject, reply } => refuse_discarded(groups, &subject, &reply),
-            ClientEvent::UseLongAckSubjects => self.parts.link.long_ack_subjects = true,
             ClientEvent::LongAckSubjects(are_long) => {
                 self.parts.link.long_ack_subjects = are_long;
                 self.parts.delivery.renew_subjects();

@@ -114,10 +114,7 @@ impl<M: DurableMachine> Adapter<M> {
     /// dispatches the last snapshot and all later records as fast as it can.
     pub const fn started(&self, window: ByteCount) -> Event {
         let Self { recovered: applied, identity, sessions, .. } = *self;
-        let says = match (identity, sessions) {
-            (None, None) => StateMachineEvent::Started { applied, window },
-            _ => StateMachineEvent::StartedAs { applied, window, identity, sessions },
-        };
+        let says = StateMachineEvent::Started { applied, window, identity, sessions };
         Event::Machine { group: self.group, says }
     }
 

@@ -19,7 +19,7 @@ use crate::sorted::{SortedMap, SortedSet};
 pub(super) const PREFIX: &[u8] = b"\xffsession1";
 /// Marks an opening with [`Terms`], and names its version.
 const OPENING: &[u8] = b"\xffopen2";
-/// The same for an entry that only sets the terms.
+/// The same for an entry that only sets the terms, as the logs of 0.3.0 and 0.4.0 have it.
 const TERMS: &[u8] = b"\xffterms2";
 /// The key of the row that belongs to no session.
 const HEAD: u64 = 0;
@@ -49,10 +49,9 @@ impl SessionId {
         }
     }
 
-    /// The entry with which a leader logs its terms, and `opens` a session. No session has the id zero.
-    pub(crate) fn terms(capacity: u64, seed: u64, opens: bool) -> Bytes {
-        Self(0)
-            .entry(capacity, &[if opens { OPENING } else { TERMS }, &seed.to_le_bytes()].concat())
+    /// The entry with which a leader logs its terms, and opens a session. No session has the id zero.
+    pub(crate) fn opening(capacity: u64, seed: u64) -> Bytes {
+        Self(0).entry(capacity, &[OPENING, &seed.to_le_bytes()].concat())
     }
 }
 
@@ -77,7 +76,7 @@ struct Terms {
 }
 
 impl Terms {
-    /// Reverses [`SessionId::terms`], after the prefix.
+    /// Reverses [`SessionId::opening`], after the prefix.
     fn read(rest: &[u8]) -> Option<(Self, bool)> {
         let (SessionId(0), capacity, rest) = split(rest)? else { return None };
         let (mark @ (OPENING | TERMS), seed) = rest.split_last_chunk()? else { return None };
@@ -267,25 +266,6 @@ impl<O: Serialize + DeserializeOwned> SessionTable<O> {
             }
         }
         Ok(table)
-    }
-
-    /// Encodes the table for release 0.2.0, if that may still have replicas and can read it back.
-    pub(super) fn to_old_format(&self) -> Option<Vec<u8>> {
-        if self.terms.is_some() {
-            return None;
-        }
-        let sessions = self
-            .sessions
-            .iter()
-            .map(|(id, it)| (*id, (it.used, it.serial.zip(it.output.as_ref()))));
-        let bytes = postcard::to_vec::<OldTable<&O>>(&(self.clock, sessions.collect())).ok()?;
-        // An output may hold a hash map, whose order changes.
-        let unordered = |(key, mut row): (u64, Vec<u8>)| {
-            row.sort_unstable();
-            (key, row)
-        };
-        let read = Self::from_old_format(&bytes).ok()?;
-        read.rows().map(unordered).eq(self.rows().map(unordered)).then_some(bytes)
     }
 
     pub(super) fn from_old_format(bytes: &[u8]) -> Result<Self, DecodeError> {

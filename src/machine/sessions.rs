@@ -14,8 +14,7 @@ use super::{SessionCapacity, SessionId, SessionOutput, SessionTable};
 use crate::ids::Index;
 use crate::internal::binary;
 
-/// The beginning of a snapshot, before the table's length and the table. Release 0.2.0 reads the last
-/// eight bytes as a length that no snapshot has, and refuses it.
+/// The beginning of a snapshot, before the table's length and the table.
 const PREFIX: &[u8] = b"\xffsession1format 2";
 
 /// A state machine with client sessions. It dereferences to the state machine.
@@ -61,11 +60,8 @@ impl<M: StateMachine<Output: Clone + Serialize + DeserializeOwned>> DurableMachi
     }
 
     fn export(&self) -> Result<ExportedParts, MachineError> {
-        let (prefix, table) = match self.table.to_old_format() {
-            Some(table) => (OLD_PREFIX, table),
-            None => (PREFIX, postcard::to_vec(&self.table)?),
-        };
-        let head = [prefix, &(table.len() as u64).to_le_bytes(), &table].concat().into();
+        let table = postcard::to_vec(&self.table)?;
+        let head = [PREFIX, &(table.len() as u64).to_le_bytes(), &table].concat().into();
         Ok(Box::new(core::iter::once(head).chain(self.machine.snapshot_parts()).map(Ok)))
     }
 
@@ -108,7 +104,7 @@ impl<M: StateMachine<Output: Clone + Serialize + DeserializeOwned>> DurableMachi
     }
 
     fn session_capacity(&self) -> Option<SessionCapacity> {
-        Some(SessionCapacity { sessions: self.table.old_capacity? as u64, has_old_replicas: true })
+        Some(SessionCapacity::new(self.table.old_capacity?))
     }
 
     fn output_codec() -> Option<OutputCodec<Self::Output>> {

@@ -1,11 +1,13 @@
 //! Holds the driver to its side of the contract: names the commands that it has not completed, and
 //! reports events that no command allows.
 
+use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use super::Node;
 use crate::command::{Command, Misuse, Report};
 use crate::event::{Event, StateMachineEvent};
+use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
 use crate::ids::{GroupId, Index};
 use crate::raft::{Awaited, AwaitedCommand};
@@ -43,10 +45,7 @@ impl Node {
             {
                 Err(Misuse::RepeatedRequest(id))
             }
-            Event::Opened { group, .. } => self.check_not_opened(group, Misuse::OpenedTwice),
-            Event::Assigned { group, .. }
-            | Event::ConfigurationLogged { group }
-            | Event::SelfManaged { group } => self.check_not_opened(group, Misuse::AfterOpened),
+            Event::Opened { group, .. } => self.check_opening(group),
             Event::Written { through } | Event::WrittenAhead(through) => {
                 ledger.check_write(through)
             }
@@ -106,10 +105,12 @@ impl Node {
                     Misuse::StoreNotIssued { issued, .. },
                     Event::Stored { through } | Event::StoreSynced { through, .. },
                 ) => *through = issued,
-                (
-                    Misuse::WriteNotIssued { .. } | Misuse::AfterOpened(_) | Misuse::EmptyLoad(_),
-                    _,
-                ) => {}
+                (Misuse::WriteNotIssued { .. } | Misuse::EmptyLoad(_), _) => {}
+                (Misuse::NoGenerations(group), _) => {
+                    self.coordinator.ledger.completed(event, self.pool.home.groups.now);
+                    self.refuse_opening(group, misuse);
+                    return false;
+                }
                 _ => return false,
             }
         }
@@ -138,10 +139,22 @@ impl Node {
         }
     }
 
-    fn check_not_opened(&self, id: GroupId, late: fn(GroupId) -> Misuse) -> Result<(), Misuse> {
+    fn check_opening(&self, id: GroupId) -> Result<(), Misuse> {
         match self.known(id)? {
-            Some(_) if !self.coordinator.ledger.is_opening(id) => Err(late(id)),
+            Some(_) if !self.coordinator.ledger.is_opening(id) => Err(Misuse::OpenedTwice(id)),
+            Some(_) if self.coordinator.awaits_generations() => Err(Misuse::NoGenerations(id)),
             _ => Ok(()),
+        }
+    }
+
+    /// Halts a configured group instead of opening it, so that its health and its requests name the reason.
+    fn refuse_opening(&mut self, id: GroupId, misuse: Misuse) {
+        let halt = |groups: &mut Groups| {
+            groups.with(id, |group, context| group.member.raft.stop(context, misuse.to_string()));
+        };
+        match self.pool.home.groups.meta == Some(id) {
+            true => self.coordinate_in_turn(|coordinator| halt(&mut coordinator.host.groups)),
+            false => halt(&mut self.pool.home.groups),
         }
     }
 

@@ -69,8 +69,8 @@ pub struct Route {
 #[serde(default)]
 pub struct Card {
     pub name: String,
-    /// A random number for each start; none for an earlier release, which gives only its name.
-    pub process: Option<u64>,
+    /// A random number for each start.
+    pub process: u64,
     /// The address at which other servers reach it.
     pub address: String,
     pub jetstream: bool,
@@ -516,16 +516,12 @@ impl Formation {
         let command = format!("`jetwake peer add --meta {me}`");
         Some(match charter.has_removed(me) && !self.may_return {
             true => format!("{command}, because an operator has removed this server"),
-            false if self.own.joins || self.has_older_peer() => command,
+            false if self.own.joins => command,
             false if !self.contacts.met.values().any(|it| it.card.servers.contains_key(me)) => {
                 "a member to reach this server: check cluster.advertise and the firewall".into()
             }
             false => format!("the leader of {:?} to add this server", charter.members),
         })
-    }
-
-    fn has_older_peer(&self) -> bool {
-        self.contacts.met.values().any(|contact| contact.card.process.is_none())
     }
 
     /// Follows the meta group, and returns events for the node. Call it when the group has applied a
@@ -556,12 +552,11 @@ impl Formation {
 
     fn open(&mut self, group: GroupId) -> Option<[Event; 3]> {
         let Self { own, contacts, .. } = self as &Self;
-        let has_all_names = contacts.silent_routes().all(|route| route.name.is_some());
         let members = match &self.charter {
             Some(charter) => self.stored.as_ref().map(|_| charter.members.clone())?,
             None if !self.founders.is_empty() => self.founders.iter().cloned().collect(),
-            // As in earlier releases, the routes name the members until the log does.
-            None if own.has_data || self.has_older_peer() && has_all_names => {
+            // Data without a charter: the routes name the members until the log does.
+            None if own.has_data => {
                 let mut named = contacts.seeds();
                 named.extend(contacts.guesses().into_keys());
                 named.remove(&own.name);
@@ -570,8 +565,8 @@ impl Formation {
             }
             None => return None,
         };
-        let founding = self.charter.as_ref().zip(own.process);
-        let is_new = founding.is_some_and(|(charter, own)| charter.founders.contains(&own));
+        let is_new =
+            self.charter.as_ref().is_some_and(|charter| charter.founders.contains(&own.process));
         self.own.has_data = true;
         Some([
             Event::MetaMembers { names: members.into_iter().collect(), is_new },
@@ -610,7 +605,7 @@ impl Formation {
                 let (own, incarnation) = (PeerId::from_name(me), Incarnation::of(status.term));
                 if is_whole && incarnation == Incarnation::default() {
                     // No other server can give a single one an identity, or knows of an earlier removal.
-                    seen.id = self.own.process.filter(|_| status.members == [own]);
+                    seen.id = (status.members == [own]).then_some(self.own.process);
                     if !status.members.contains(&own) && !self.own.joins {
                         seen.former.insert(me.clone(), Departure::Removal);
                     }

@@ -43,7 +43,7 @@ impl Node {
         &self.pool.home.groups.config
     }
 
-    /// The options from the last [`Event::Options`](crate::Event::Options).
+    /// The options of the node's [`Setup`](crate::Setup), with the changes that the driver has sent since.
     pub const fn options(&self) -> &Options {
         &self.pool.home.groups.pace.options
     }
@@ -90,8 +90,7 @@ impl Node {
         Some(self.coordinator.ledger.unless_overdue(groups, self.group_at(group)?, now, health))
     }
 
-    /// Returns the reason why this server should lead no group; `None` if it is fit, or without
-    /// [`Event::WatchFitness`](crate::Event::WatchFitness).
+    /// Returns the reason why this server should lead no group; `None` if it is fit.
     pub fn unfit(&self) -> Option<Unfit> {
         self.coordinator.host.groups.pace.fitness.unfit()
     }

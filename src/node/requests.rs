@@ -38,7 +38,12 @@ pub fn route(
     Err(match (&*text(), request) {
         ("", Request::Info) => list(meta, names).to_string(),
         (PEERS, Request::Info) => json!({ "peers": meta.map(|_| peers()) }).to_string(),
-        (META_GROUP, _) => not_found("this server runs without --jetstream"),
+        (META_GROUP, _) => not_found("this server runs without JetStream"),
+        // The stream may exist, although its assignment has not taken effect here.
+        _ if node.coordinator.host.meta().is_some_and(|meta| !meta.was_current()) => {
+            let why = "this server has not yet caught up with the meta group";
+            error(ApiError::CLUSTER_NOT_AVAIL, why, "")
+        }
         (name, _) => elsewhere(meta, names, name).unwrap_or_else(|| not_found("stream not found")),
     })
 }

@@ -1,95 +1,103 @@
-//! The settings with which the `jetwake` program starts a node.
+//! The settings of a node that concern its driver and its machine.
 
+use alloc::format;
 use alloc::vec::Vec;
 
-use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
-use crate::config::{Config, GroupKind};
-use crate::event::Event;
+use crate::config::{Config, ConfigError};
 use crate::ids::{ByteCount, GroupId};
-use crate::ledger::Part;
-use crate::options::{Options, Sharding};
+use crate::options::{DiskFeatures, Options, Sharding};
+use crate::subject::Subject;
 use crate::time::Duration;
 
 /// The argument of [`Node::start`](super::Node::start). The default is what the `jetwake` program uses.
-/// [`MemoryDisk`](crate::memory::MemoryDisk) and `jetwake-disk` perform all commands that it enables.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Setup {
-    /// Default: [`Options::recommended`].
+    /// The node's service to clients, and its further limits.
     pub options: Options,
-    /// The configured groups that may have nats-servers as members. All others are
-    /// [self-managed](Event::SelfManaged).
-    pub shared: Vec<GroupId>,
-    /// Replaces [`Timers::peer_silence`](crate::limits::Timers::peer_silence) in [`Event::WatchPeers`].
+    /// The optional commands that the disk performs. Default: all of them.
+    pub disk: DiskFeatures,
+    /// The configured groups that may have nats-servers as members. Default: none.
+    ///
+    /// Every other configured group is *self-managed*: its members are jetwake nodes, each with its own
+    /// settings. In such a group:
+    ///
+    /// * a stream's configuration takes effect only once a majority of the members has it, and
+    ///   differences are reported
+    ///   ([`Report::SettingDiffers`](crate::command::Report::SettingDiffers));
+    /// * a new server can be added while a minority of the members is down;
+    /// * a server becomes a member of a stream only once it has all messages;
+    /// * `num_replicas` is the number of members, and a server that is not a member refuses reads.
+    ///
+    /// If it is the meta group, the rule on new members also applies to the streams that it assigns. The
+    /// servers then also grant each other the leases that keep a deleted stream from serving beside
+    /// its successor.
+    pub shared: Vec<SharedGroup>,
+    /// The time without a message after which a peer is suspected; at most `election_max` and
+    /// `lost_quorum`. Default: [`Timers::peer_silence`](crate::limits::Timers::peer_silence).
+    ///
+    /// A node exchanges heartbeats with each peer, which stand for all groups that they share. Followers
+    /// therefore replace a leader that hangs without waiting for the election timeout, and idle groups sleep.
     pub silence: Option<Duration>,
-    /// See [`Event::PageIndexes`] and [`Event::SaveIndexes`]; `None` if the disk keeps no pages.
-    /// Default: 2,000,000.
-    pub resident_messages: Option<u64>,
-    /// Whether the disk can set a group aside, for [`Event::RecoverGroups`]. Default: true.
-    pub sets_aside: bool,
-    /// Whether the disk can erase ranges, for [`Event::EraseRanges`]. Default: true.
-    pub erases_ranges: bool,
-    /// See [`Event::Shards`]. Default: one shard.
+    /// Divides the streams that the meta group assigns among shards, which
+    /// [`poll_with`](super::Node::poll_with) can run on several threads. Default: one shard.
+    ///
+    /// With several shards, the node's queries reflect an event only once its commands have been polled.
     pub sharding: Sharding,
-    /// The disk's record for [`Event::Generations`], which the program passes too. It needs `sets_aside`.
-    /// Default: `None`, for a disk that keeps no such record.
-    pub generations: Option<Bytes>,
-    /// See [`Event::Adapt`]. Default: `None`.
+    /// The memory of the whole process, which the node's [ledger](crate::ledger) divides.
+    /// [`MemoryUse`](crate::status::MemoryUse) shows the parts. Default: no limit.
     pub memory_budget: Option<ByteCount>,
-    /// What the process takes of that budget without any data; see [`Event::Holds`]. Default: zero.
+    /// What the process takes of that budget without any data. Default: zero.
     pub process_memory: ByteCount,
-    /// Whether the disk can cut a stream, for [`Event::CutStreams`]. Default: false.
-    pub cuts_streams: bool,
+}
+
+/// A configured group that may have nats-servers as members.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SharedGroup {
+    /// Its position in [`Config::groups`].
+    pub group: GroupId,
+    /// The subject on which the replicas of a stream request catchups, such as `$JSC.SYNC.abcdefgh`.
+    /// By default, it is derived from the group's name.
+    pub sync: Option<Subject>,
 }
 
 impl Default for Setup {
     fn default() -> Self {
         Self {
-            options: Options::recommended(),
+            options: Options::default(),
+            disk: DiskFeatures::ALL,
             shared: Vec::new(),
             silence: None,
-            resident_messages: Some(2_000_000),
-            sets_aside: true,
-            erases_ranges: true,
             sharding: Sharding::new(1),
-            generations: None,
             memory_budget: None,
             process_memory: ByteCount::new(0),
-            cuts_streams: false,
         }
     }
 }
 
 impl Setup {
-    /// The events that [`Node::start`](super::Node::start) handles. A [trace](crate::trace) begins with them.
-    pub fn events(&self, config: &Config) -> Vec<Event> {
-        let own =
-            (0..).map(GroupId).zip(&config.groups).filter(|(id, _)| !self.shared.contains(id));
-        let mut options = self.options.clone();
-        options.one_way_commits &= self.shared.is_empty();
-        if own.clone().any(|(_, group)| matches!(group.kind, GroupKind::Meta(_))) {
-            options.server.get_or_insert_default();
+    /// Returns the group's entry, if it may have nats-servers as members.
+    pub(crate) fn shared(&self, group: GroupId) -> Option<&SharedGroup> {
+        self.shared.iter().find(|shared| shared.group == group)
+    }
+
+    pub(super) fn check(&self, config: &Config) -> Result<(), ConfigError> {
+        let invalid = |field: &str, why| Err(ConfigError { field: field.into(), why });
+        let (shards, groups) = (self.sharding.count, config.groups.len());
+        if !(1..=Sharding::MAX).contains(&shards) {
+            let why = format!("found {shards}, expected 1 to {}", Sharding::MAX);
+            return invalid("sharding.count", why);
         }
-        let silence = self.silence.unwrap_or_else(|| config.timers.peer_silence());
-        let mut events =
-            Vec::from_iter((self.sharding.count != 1).then_some(Event::Shards(self.sharding)));
-        events.extend([
-            Event::Options(options.into()),
-            Event::WatchPeers { silence },
-            Event::WatchFitness,
-            Event::StartRelay,
-            Event::Adapt { memory_budget: self.memory_budget },
-        ]);
-        events.extend(self.sets_aside.then_some(Event::RecoverGroups));
-        events.extend(self.generations.clone().filter(|_| self.sets_aside).map(Event::Generations));
-        let process = Some(self.process_memory).filter(|bytes| bytes.get() > 0);
-        events.extend(process.map(|bytes| Event::Holds(Part::Process, bytes)));
-        events.extend(self.cuts_streams.then_some(Event::CutStreams));
-        events.extend(self.erases_ranges.then_some(Event::EraseRanges));
-        events.extend(self.resident_messages.map(|resident| Event::PageIndexes { resident }));
-        events.extend(self.resident_messages.map(|_| Event::SaveIndexes));
-        events.extend(own.map(|(group, _)| Event::SelfManaged { group }));
-        events
+        if self.disk.generations && !self.disk.sets_aside {
+            return invalid("disk.generations", "needs disk.sets_aside".into());
+        }
+        match self.shared.iter().find(|shared| shared.group.0 as usize >= groups) {
+            Some(SharedGroup { group, .. }) => {
+                invalid("shared", format!("names group {group}, but {groups} are configured"))
+            }
+            None => Ok(()),
+        }
     }
 }

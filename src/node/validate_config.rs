@@ -10,11 +10,18 @@ use crate::raft::APPEND_ENTRY_OVERHEAD;
 use crate::sorted::SortedSet;
 use crate::stream;
 
-/// Validates a configuration.
-///
-/// # Errors
-/// [`ConfigError`] names the first invalid field.
-pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
+impl Config {
+    /// Makes the checks of [`Node::start`](super::Node::start), so that a driver can refuse invalid
+    /// settings before it opens its disk.
+    ///
+    /// # Errors
+    /// [`ConfigError`] names the first invalid field.
+    pub fn validate(&self) -> Result<(), ConfigError> {
+        check(self)
+    }
+}
+
+fn check(config: &Config) -> Result<(), ConfigError> {
     let error = |field: String, why: String| Err(ConfigError { field, why });
     if config.name.is_empty() {
         return error("name".into(), "found nothing, expected a server name".into());

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::time::Duration;
 
-/// The argument of [`Event::Shards`](crate::event::Event::Shards). It appears in no stored data and no
+/// See [`Setup::sharding`](crate::Setup::sharding). It appears in no stored data and no
 /// peer message, so it may differ between nodes and between starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -1,7 +1,5 @@
 //! Passes each event of the driver to the shards that it concerns.
 
-use core::num::NonZeroUsize;
-
 use super::Pool;
 use super::job::Input;
 use crate::canary::inject_bug;
@@ -64,11 +62,10 @@ impl Pool {
             self.workers[number - 1].push(now, Input::Peer(message));
             return None;
         }
-        if self.home.relay.as_ref().is_some_and(|relay| relay.listens_to(&message.subject)) {
+        if self.home.relay.listens_to(&message.subject) {
             let concerns = crate::relay::concerns(&message.payload);
             for worker in &mut self.workers {
-                if worker.shard.relay.as_ref().is_some_and(|it| concerns(it, &worker.shard.groups))
-                {
+                if concerns(&worker.shard.relay, &worker.shard.groups) {
                     worker.push(now, Input::Peer(message.clone()));
                     is_taken = true;
                 }
@@ -116,16 +113,10 @@ impl Pool {
             | Event::Applied { group, .. }
             | Event::SnapshotTaken { group, .. }
             | Event::Machine { group, .. }
-            | Event::Assigned { group, .. }
-            | Event::ConfigurationLogged { group }
-            | Event::SelfManaged { group }
             | Event::CompactLog(group)
             | Event::Corrupt { group, .. } => to = self.of_group(*group).groups.siblings.number,
             Event::Relay { to: address, .. } => {
                 to = self.of_address(address).groups.siblings.number;
-                if self.home.relay.is_none() {
-                    self.route(Event::StartRelay);
-                }
             }
             Event::Loaded { load, .. }
             | Event::Read { load, .. }
@@ -162,13 +153,6 @@ impl Pool {
                         worker.push(now, Event::DeadlineReached.into());
                     }
                 }
-            }
-            Event::Options(options) => {
-                let (mut part, count) = (options.clone(), self.workers.len());
-                part.flushes_in_flight = part
-                    .flushes_in_flight
-                    .and_then(|it| NonZeroUsize::new(it.get().div_ceil(count)));
-                self.send_to_workers(&Event::Options(part));
             }
             Event::ServersNamed(names) => {
                 names.extend(self.workers.iter().flat_map(|it| it.shard.groups.member_names()));

@@ -1,12 +1,18 @@
 //! A worker: one shard with its queued input, which any thread can run.
 
 use alloc::boxed::Box;
+use alloc::format;
 use alloc::vec::Vec;
+use core::num::NonZeroUsize;
 
 use super::numbering::Numbering;
 use crate::command::Command;
+use crate::config::Config;
 use crate::event::{ClientEvent, Event};
 use crate::exchange::{PeerMessage, ToShard};
+use crate::groups::siblings::Siblings;
+use crate::node::Setup;
+use crate::random::Random;
 use crate::shard::Shard;
 use crate::time::Time;
 use crate::wake::Wake;
@@ -75,9 +81,15 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    pub(super) fn new(shard: Shard) -> Self {
-        let (input, commands, numbering, is_due, deadline) = Default::default();
-        Self { shard: shard.into(), input, commands, numbering, is_due, deadline }
+    /// Creates the worker with this number, from one. Its first run yields its subscriptions.
+    pub(super) fn new(now: Time, config: &Config, setup: &Setup, number: usize) -> Self {
+        let (mut config, mut setup, count) = (config.clone(), setup.clone(), setup.sharding.count);
+        config.seed = Random::salt(config.seed, &format!("shard {number}"));
+        let flushes = &mut setup.options.flushes_in_flight;
+        *flushes = flushes.and_then(|all| NonZeroUsize::new(all.get().div_ceil(count)));
+        let shard = Shard::new(now, config, &setup, Siblings::new(number, count)).into();
+        let (input, commands, numbering, deadline) = Default::default();
+        Self { shard, input, commands, numbering, is_due: true, deadline }
     }
 
     pub(super) fn number(&self) -> usize {

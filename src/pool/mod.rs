@@ -15,7 +15,6 @@ mod mail;
 mod numbering;
 mod shares;
 
-use alloc::format;
 use alloc::vec::Vec;
 
 use self::interest::SharedInterest;
@@ -25,15 +24,15 @@ pub use self::job::{Executor, Job};
 use self::mail::Mail;
 use crate::cluster::assignments::StreamKey;
 use crate::command::Command;
-use crate::config::{Config, ConfigError};
+use crate::config::{Config, GroupKind};
 use crate::event::Address;
 use crate::groups::Groups;
 use crate::groups::siblings::{HOME, Siblings, shard_of};
 use crate::ids::GroupId;
 use crate::internal::client_link::Route;
 use crate::internal::hashed::HashMap;
+use crate::node::Setup;
 use crate::options::Sharding;
-use crate::random::Random;
 use crate::relay::lookup::split_name;
 use crate::shard::Shard;
 use crate::sorted::SortedMap;
@@ -59,47 +58,24 @@ pub(crate) struct Pool {
     jobs: Vec<Job>,
 }
 
-pub(crate) fn check(Sharding { count, .. }: Sharding) -> Result<(), ConfigError> {
-    match count {
-        1..=Sharding::MAX => Ok(()),
-        _ => Err(ConfigError {
-            field: "sharding.count".into(),
-            why: format!("found {count}, expected 1 to {}", Sharding::MAX),
-        }),
-    }
-}
-
 impl Pool {
-    pub(crate) fn new(config: Config) -> Self {
-        let home = Shard::new(config, Siblings::default());
-        let (workers, subscribers, mail, queued, new_batches, routes, jobs) = Default::default();
+    /// Creates the home shard, and the workers if the node has a meta group and several shards.
+    pub(crate) fn new(now: Time, config: Config, setup: &Setup) -> Self {
+        let Sharding { count, delay } = setup.sharding;
+        let has_meta = config.groups.iter().any(|group| matches!(group.kind, GroupKind::Meta(_)));
+        let count = if has_meta && count > 1 { count } else { 0 };
+        let workers = (1..=count).map(|number| Worker::new(now, &config, setup, number)).collect();
+        let home = Shard::new(now, config, setup, Siblings::new(HOME, count));
+        let (subscribers, mail, queued, new_batches, routes, jobs) = Default::default();
         let interest = SharedInterest::default();
-        Self { home, workers, subscribers, mail, interest, queued, new_batches, routes, jobs }
-    }
-
-    /// Creates the workers. It must precede every event.
-    pub(crate) fn divide(&mut self, sharding: Sharding) -> Result<(), ConfigError> {
-        check(sharding)?;
-        let (home, Sharding { count, delay }) = (&mut self.home.groups, sharding);
-        if home.started.is_some() {
-            return Err(ConfigError {
-                field: "sharding".into(),
-                why: "must be the first event".into(),
-            });
-        } else if count == 1 || home.meta.is_none() {
-            return Ok(());
+        let mut pool =
+            Self { home, workers, subscribers, mail, interest, queued, new_batches, routes, jobs };
+        if count > 0 {
+            pool.mail.delay = delay;
+            pool.groups_mut().for_each(|it| it.usage.unshared = Some(SortedMap::new()));
+            pool.share_totals();
         }
-        (home.siblings.workers, self.mail.delay) = (count, delay);
-        for number in 1..=count {
-            let mut config = home.config.clone();
-            config.seed = Random::salt(config.seed, &format!("shard {number}"));
-            let mut shard = Shard::new(config, Siblings::new(number, count));
-            shard.groups.out.is_of_worker = true;
-            self.workers.push(Worker::new(shard));
-        }
-        self.groups_mut().for_each(|it| it.usage.unshared = Some(SortedMap::new()));
-        self.share_totals();
-        Ok(())
+        pool
     }
 
     /// All shards, in the order of their numbers.
@@ -250,8 +226,7 @@ impl Pool {
                 }
                 // The home shard has the subscriptions that belong to no group.
                 Command::Subscribe(ref it)
-                    if Channel::of(it.as_bytes()).is_some()
-                        || relay.as_ref().is_some_and(|relay| relay.listens_to(it)) =>
+                    if Channel::of(it.as_bytes()).is_some() || relay.listens_to(it) =>
                 {
                     continue;
                 }

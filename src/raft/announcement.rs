@@ -72,8 +72,7 @@ pub(crate) struct Readers {
 impl Readers {
     /// The reply subject for this member's ack of a record.
     pub(super) fn ack_mark(&mut self, context: &Context<'_>, index: Index) -> Option<Subject> {
-        let may_wait = context.pace.defers_commits && context.pace.options.one_way_commits;
-        (may_wait && self.until <= context.now).then(|| {
+        (context.pace.defers_commits && self.until <= context.now).then(|| {
             self.deferred = index;
             Subject::from_static(PATIENT)
         })

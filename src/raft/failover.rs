@@ -80,8 +80,7 @@ impl Raft {
     /// this member first.
     pub(super) fn hasten_election(&mut self, context: &mut Context<'_>, peer: PeerId) {
         let has_run = self.last_index() > Index::ZERO && self.is_intact();
-        let applies = context.pace.fitness.is_watched && context.pace.options.quick_rejoin;
-        if !applies || !has_run || self.leader().is_some() || !self.others().contains(&peer) {
+        if !has_run || self.leader().is_some() || !self.others().contains(&peer) {
             return;
         }
         let (now, unit) = (context.now, short_timeout(context));

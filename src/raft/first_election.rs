@@ -19,7 +19,7 @@ impl Raft {
         self.assigned = true;
     }
 
-    /// See [`Event::SelfManaged`](crate::event::Event::SelfManaged).
+    /// See [`Setup::shared`](crate::Setup::shared).
     pub(crate) const fn is_self_managed(&self) -> bool {
         self.self_managed
     }
@@ -54,7 +54,7 @@ impl Raft {
     /// heartbeat. Only jetwake nodes understand that.
     pub(super) fn rejoin(&self, context: &mut Context<'_>) {
         let has_run = self.terms.promised() > Term::ZERO && !self.others().is_empty();
-        if context.pace.options.quick_rejoin && self.has_only_jetwake_members() && has_run {
+        if self.has_only_jetwake_members() && has_run {
             self.announce(context);
         }
     }
@@ -74,7 +74,7 @@ impl Raft {
     /// Repeats what a member may have missed before it announced itself.
     pub(super) fn member_announced(&mut self, context: &mut Context<'_>, peer: PeerId) {
         // A leader that has restarted before its followers campaigned no longer leads.
-        if self.leader() == Some(peer) && context.pace.fitness.is_watched {
+        if self.leader() == Some(peer) {
             self.suspect_leader(context, Duration::ZERO, Duration::ZERO);
             if let State::Follower(follower) = &mut self.state {
                 follower.leader = None;
@@ -83,10 +83,7 @@ impl Raft {
         self.hasten_election(context, peer);
         let is_new = self.assigned || self.self_managed && self.founding == Founding::New;
         if !is_new || self.term() != Term::new(1) || !self.others().contains(&peer) {
-            if context.pace.options.quick_rejoin {
-                self.greet(context, peer);
-            }
-            return;
+            return self.greet(context, peer);
         }
         match self.state {
             State::Candidate(_) => self.request_votes(context.out, Arc::from([peer])),

@@ -49,7 +49,7 @@ pub(super) struct Leader {
     /// Unsent proposals, in append entries within the size limit. The last one is still open.
     waiting: VecDeque<Waiting>,
     waiting_bytes: u64,
-    /// The uncommitted records, if the node adapts its windows.
+    /// The uncommitted records.
     window: Window,
     /// Whether the last append entry sent ends in a batch that the first waiting one continues.
     continues: bool,
@@ -366,6 +366,7 @@ impl Raft {
             && self.state.leader().is_some_and(|it| it.may_send(&self.log, context.limits))
             && self.send_waiting(context)
         {}
+        let has_only_jetwake_members = self.has_only_jetwake_members();
         let State::Leader(leader) = &mut self.state else {
             if let Some(question) = self.questions.ask(context.now, self.me) {
                 self.call_leader(context, &question);
@@ -376,7 +377,8 @@ impl Raft {
             self.send_heartbeat(context);
         } else if leader.must_announce(self.log.commit()) && leader.waiting.is_empty() {
             // A peer that joins or leaves proves its progress by responding to this heartbeat.
-            match leader.is_stable() && context.pace.options.one_way_commits {
+            // A nats-server needs the reply subject.
+            match leader.is_stable() && has_only_jetwake_members {
                 true => leader.send(context.out, view!(self), None, view!(self).heartbeat()),
                 false => self.send_heartbeat(context),
             }
@@ -409,7 +411,7 @@ impl Raft {
     pub(super) fn send_append(&mut self, context: &mut Context<'_>, builder: AppendEntryBuilder) {
         let record = view!(self).next_record(builder, self.terms.current());
         self.broadcast(context, record.clone());
-        if let (true, State::Leader(leader)) = (context.pace.allowed.adapts, &mut self.state) {
+        if let State::Leader(leader) = &mut self.state {
             leader.window.send(context.now, self.log.last().index.next(), record.len() as u64);
         }
         self.log.append(self.terms.current(), record, context.out);

@@ -80,7 +80,7 @@ impl Raft {
     ) {
         let damage =
             if let Failure::Damaged(damage) = failure { Some(damage.clone()) } else { None };
-        let (is_own, repairs) = (self.owns_load(load), context.pace.options.repair_logs);
+        let is_own = self.owns_load(load);
         match (self.take_load(load), damage) {
             (_, Some(damage)) if self.is_opening() => self.startup_load_failed(context, damage),
             (Some(Load::Record(peer)), damage) => {
@@ -97,7 +97,7 @@ impl Raft {
                 self.perform(context, Some(Effect::Unreadable(format!("{failure}"))));
             }
             (Some(load), Some(damage))
-                if repairs && self.repair_failed_load(context, load, damage.clone()) => {}
+                if self.repair_failed_load(context, load, damage.clone()) => {}
             _ if is_own => self.halt(context, format!("the log cannot be read: {failure}")),
             _ => {}
         }

@@ -166,7 +166,7 @@ pub struct Raft {
     pub(crate) lagging: apply::Lagging,
     /// Whether this member follows, acknowledges and votes, but never campaigns.
     observer: bool,
-    /// See [`Event::SelfManaged`](crate::event::Event::SelfManaged).
+    /// See [`Setup::shared`](crate::Setup::shared).
     self_managed: bool,
     /// Whether a self-managed meta group assigned the group.
     assigned: bool,
@@ -606,7 +606,7 @@ impl Raft {
         self.snapshots.bytes()
     }
 
-    /// See [`Event::SelfManaged`](crate::event::Event::SelfManaged).
+    /// See [`Setup::shared`](crate::Setup::shared).
     pub(crate) const fn set_self_managed(&mut self) {
         self.self_managed = true;
     }

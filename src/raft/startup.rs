@@ -424,7 +424,7 @@ impl Raft {
         let after_snapshot = self.snapshots.covered().is_none_or(|it| self.log.contains(it));
         let needs_leader =
             !self.is_intact() && !self.others().is_empty() && !self.mandate.policy.takes_census;
-        if !context.pace.options.repair_logs || !after_snapshot || needs_leader {
+        if !after_snapshot || needs_leader {
             return self.end_log_at_damage(context, damage);
         }
         self.recovery.begin_log_repair(lend!(self, context), damage, last, machine);

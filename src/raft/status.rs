@@ -85,7 +85,7 @@ pub struct Status {
     pub observer: bool,
     /// The learners that a leader sends to. Empty on other members.
     pub learners: Vec<PeerId>,
-    /// Whether the member sleeps: see [`Event::WatchPeers`](crate::event::Event::WatchPeers).
+    /// Whether the member sleeps: see [`Setup::silence`](crate::Setup::silence).
     pub asleep: bool,
 }
 

@@ -20,6 +20,8 @@ pub(super) struct Fixture {
     group: GroupId,
     pub(super) name: GroupName,
     me: PeerId,
+    assigned: bool,
+    self_managed: bool,
     subjects: Subjects,
     membership: Membership,
     terms: Terms,
@@ -36,6 +38,8 @@ impl Fixture {
         let mut fixture = Self {
             group: GROUP,
             me: peer("a"),
+            assigned: false,
+            self_managed: true,
             subjects: Subjects::new(&name, &mut Random::new(1)),
             name,
             membership: Membership::new(peer("a"), Members::new(["a", "b", "c"].map(peer))),
@@ -64,7 +68,6 @@ impl Fixture {
     pub(super) fn run<T>(&mut self, step: impl FnOnce(&mut Env<'_>) -> T) -> T {
         step(&mut Env {
             allowed: &Default::default(),
-            fitness: &Default::default(),
             view: view!(self),
             now: Time::ZERO,
             limits: &self.limits,

@@ -5,7 +5,6 @@ use bytes::Bytes;
 use super::{Log, Membership, Position, Subjects};
 use crate::ids::{GroupId, GroupName, Index, PeerId, Term};
 use crate::internal::allowances::Allowances;
-use crate::internal::fitness::Fitness;
 use crate::limits::{Limits, Timers};
 use crate::outbox::Outbox;
 use crate::random::Random;
@@ -25,6 +24,7 @@ pub(crate) struct View<'a> {
     pub(crate) membership: &'a Membership,
     /// The last record dispatched to the state machine.
     pub(crate) dispatched: Index,
+    pub(crate) has_only_jetwake_members: bool,
 }
 
 /// Borrows a member's [`View`]. Unlike a method, it leaves the other fields free to change.
@@ -34,6 +34,7 @@ macro_rules! view {
             group: $member.group,
             name: &$member.name,
             me: $member.me,
+            has_only_jetwake_members: $member.assigned || $member.self_managed,
             subjects: &$member.subjects,
             term: $member.terms.current(),
             promised: $member.terms.promised(),
@@ -50,7 +51,6 @@ pub(crate) struct Env<'a> {
     pub(crate) now: Time,
     pub(crate) limits: &'a Limits,
     pub(crate) allowed: &'a Allowances,
-    pub(crate) fitness: &'a Fitness,
     pub(crate) timers: &'a Timers,
     pub(crate) random: &'a mut Random,
     pub(crate) out: &'a mut Outbox,
@@ -64,7 +64,6 @@ macro_rules! lend {
             now: $context.now,
             limits: $context.limits,
             allowed: &$context.pace.allowed,
-            fitness: &$context.pace.fitness,
             timers: $context.timers,
             random: $context.random,
             out: $context.out,

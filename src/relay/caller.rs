@@ -155,12 +155,6 @@ impl Caller {
         for peer in servers {
             post.send(groups, peer, Message::Find(group.clone(), search));
         }
-        // A server of release 0.2.0 takes no tasks, so the application must go there itself.
-        if known.is_some_and(|it| groups.pace.fitness.is_upgraded(it) == Some(false)) {
-            for number in core::mem::take(&mut route.queued) {
-                self.finish(groups, number, Err(NOT_LEADER));
-            }
-        }
         self.pause(groups, to);
     }
 

@@ -59,7 +59,9 @@ fn request(
 ) -> Result<(Bytes, Bytes), ApiError> {
     let (key, name) = groups.assigned.consumer_of(id).ok_or(ApiError::BAD_REQUEST)?;
     if !groups.out.clients.leaf {
-        return Err(bad_request("a node with nats_clients cannot deliver: use nats_leaf"));
+        return Err(bad_request(
+            "a node with nats_clients cannot deliver: use `jetwake_serve::Server`",
+        ));
     } else if key.account != ClientInfo::GLOBAL_ACCOUNT {
         return Err(bad_request("only NATS clients reach the consumers of other accounts"));
     }

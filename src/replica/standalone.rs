@@ -13,7 +13,7 @@ use super::{
 use crate::command::{Command, Report};
 use crate::config::{ConfigError, check_nonzero};
 use crate::context::{Context, Host};
-use crate::event::{Opened, RecoveryStatus, StoreMark};
+use crate::event::{Opened, StoreMark};
 use crate::ids::{GroupId, Index, PeerId};
 use crate::raft::{Change, Health, Raft, StateForm, Status};
 use crate::random::Random;
@@ -91,10 +91,6 @@ impl Replica {
         let seed = Random::salt(config.seed, &config.me.to_string());
         let mut host = Host::new(config.limits.clone(), config.timers.clone(), seed);
         let pace = &mut host.pace;
-        pace.allowed.adapts = true;
-        pace.options.repair_logs = true;
-        pace.options.one_way_commits = !config.has_nats_servers;
-        pace.options.quick_rejoin = !config.has_nats_servers;
         pace.cluster.servers.extend(config.members.iter().filter(|peer| **peer != config.me));
         let around = Surroundings {
             // The driver empties the state machine when the replica is set aside.
@@ -373,7 +369,7 @@ impl Replica {
         self.around.had_leader = false;
         self.applier = Applier::default();
         self.requests.give_up();
-        let empty = Opened { standing: RecoveryStatus::Unknown, ..Opened::default() };
+        let empty = Opened::default();
         self.open(empty, Opening { successor, ..Opening::default() });
     }
 }

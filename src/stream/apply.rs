@@ -170,7 +170,7 @@ impl Stream {
         // batch.
         let ends_batch = !handed_over;
         inject_bug!(context.limits, LeftBatchGoesOn, ends_batch = false);
-        if entry.entries.is_empty() && self.may_follow_gap(context) {
+        if entry.entries.is_empty() && self.may_follow_gap() {
             self.contents.lose_batch(entry.term);
         }
         if ends_batch {
@@ -242,7 +242,7 @@ impl Stream {
                 self.contents.removal.begin_entry(context);
                 let Contents { index, removal, .. } = &mut self.contents;
                 index.admit_removal(delete.sequence, &mut removal.allowance)?;
-                let erase = !delete.no_erase && context.pace.options.erase_messages;
+                let erase = !delete.no_erase && context.pace.disk.erases;
                 if erase {
                     self.flush(context, changes, record);
                 }
@@ -258,7 +258,7 @@ impl Stream {
             }
             Op::DeleteRange => {
                 let range = DeleteRange::decode(&record.slice_ref(data), context.limits)?;
-                self.apply_delete_range(context, &range)
+                self.apply_delete_range(&range)
             }
             Op::ConfigureStream => {
                 let entry = ConfigureStream::decode(&record.slice_ref(data), context.limits)?;
@@ -285,7 +285,7 @@ impl Stream {
         let part = BatchMessage::decode(&data, context.limits)?;
         let inner = data.slice(BatchMessage::inner_offset(&data)?..);
         let commit = part.view().commit;
-        if self.may_follow_gap(context) && self.contents.lacks_start_of(&part) {
+        if self.may_follow_gap() && self.contents.lacks_start_of(&part) {
             return Ok(());
         }
         if !self.contents.stage(context.limits, &part, (inner, record)) || !commit {
@@ -349,7 +349,7 @@ impl Stream {
             return Ok(false);
         }
         if proposed > expected {
-            if !self.may_follow_gap(context) {
+            if !self.may_follow_gap() {
                 let (expected, found) = (expected.get(), proposed.get());
                 return Err(ApplyError::Sequence { expected, found });
             }
@@ -485,15 +485,11 @@ impl Stream {
 
     /// Moves the last sequence past a range that a mirror's origin has deleted. Any part of the
     /// range up to the last sequence is already applied.
-    fn apply_delete_range(
-        &mut self,
-        context: &Context<'_>,
-        range: &DeleteRange,
-    ) -> Result<(), ApplyError> {
+    fn apply_delete_range(&mut self, range: &DeleteRange) -> Result<(), ApplyError> {
         let Some(last) = range.last() else { return Ok(()) };
         let end = self.contents.index.last();
         // An only replica may have skipped the records before this one.
-        if range.first > end.next() && !self.may_follow_gap(context) {
+        if range.first > end.next() && !self.may_follow_gap() {
             let (expected, found) = (end.get(), range.first.previous().get());
             return Err(ApplyError::Sequence { expected, found });
         }

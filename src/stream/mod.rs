@@ -473,6 +473,11 @@ impl Stream {
         }
     }
 
+    /// Notes whether no member can be a nats-server.
+    pub(crate) const fn note_jetwake_members(&mut self, are_all: bool) {
+        self.peers.are_jetwake_nodes = are_all;
+    }
+
     /// Sets the other current members, with which a scrub compares this replica.
     pub fn set_members(&mut self, context: &mut Context<'_>, members: &Arc<[PeerId]>) {
         if Arc::ptr_eq(&self.peers.members, members) {
@@ -632,7 +637,7 @@ impl Stream {
             return;
         }
         if matches!(&self.phase, Phase::Restoring(restore) if restore.reads(load)) {
-            let is_sole = self.is_sole(context);
+            let is_sole = self.is_sole();
             self.notices.extend((!is_sole).then(|| Notice::StoreDamaged(lost.damage.clone())));
             self.with_restore(context, |restore, turn| restore.handle_lost(turn, lost));
             if is_sole && self.sole.is_none() {

@@ -20,8 +20,7 @@ const MAX_KEYS_PER_RESIDENT: u64 = 16;
 impl Contents {
     /// Saves the index if that is due, and the store has been sent all its changes.
     fn save_index(&mut self, context: &mut Context<'_>, interval: u64, is_stored: bool) {
-        let may_save =
-            context.pace.saves_indexes && is_stored && !self.schedules.needs_all_messages();
+        let may_save = context.pace.disk.pages && is_stored && !self.schedules.needs_all_messages();
         if !self.index.is_save_due(context.now, interval, may_save.then_some(self.erased_at)) {
             return;
         }
@@ -66,7 +65,7 @@ impl Stream {
     /// Writes the pages that exceed the index's memory, and reads those that it needs.
     pub(crate) fn exchange_pages(&mut self, context: &mut Context<'_>) {
         let is_file = self.config.storage == StorageType::File;
-        let Some(resident) = context.pace.resident_messages.filter(|_| is_file) else { return };
+        let Some(resident) = context.pace.resident_messages().filter(|_| is_file) else { return };
         let resident = resident.min(context.pace.allowed.resident_messages.unwrap_or(u64::MAX));
         let index = &mut self.contents.index;
         // A key takes far more memory than its message, and a write to it would wait for the page.

@@ -269,7 +269,7 @@ impl Contents {
         let mut removed = Ranges::default();
         let done = self.remove_deletions(context, &mut removed).is_ok();
         // A snapshot does not say which message was erased. It may also have been only in the log.
-        let erases = context.pace.erases_ranges && self.erased_at > self.applied.index;
+        let erases = context.pace.disk.erases && self.erased_at > self.applied.index;
         if !removed.is_empty() || erases && done {
             removed.sort();
             let change = match self.index.messages() {

@@ -34,14 +34,14 @@ fn not_served(lost: &LostMessages) -> Notice {
 
 impl Stream {
     /// Whether the stream gives up what it cannot read.
-    pub(crate) fn is_sole(&self, context: &Context<'_>) -> bool {
-        context.pace.options.repair_logs && self.sole.unwrap_or(self.peers.others.is_empty())
+    pub(crate) fn is_sole(&self) -> bool {
+        self.sole.unwrap_or(self.peers.others.is_empty())
     }
 
     /// Whether the next record may follow one that was given up. That stays so if the replica
     /// stops counting as the only one before it has applied the rest.
-    pub(in crate::stream) fn may_follow_gap(&self, context: &Context<'_>) -> bool {
-        self.is_sole(context) || self.contents.applied.index < self.gaps_through
+    pub(in crate::stream) fn may_follow_gap(&self) -> bool {
+        self.is_sole() || self.contents.applied.index < self.gaps_through
     }
 
     /// Completes a read as if the lost messages were deleted, and reports them, if this is the only
@@ -53,9 +53,8 @@ impl Stream {
         lost: &LostMessages,
     ) -> bool {
         // No rescan would reach what this replica gave up at the front while it was the only one.
-        let is_given_up =
-            context.pace.options.repair_logs && lost.last < self.contents.index.first();
-        if !(is_given_up || self.is_sole(context)) || !self.is_current() {
+        let is_given_up = lost.last < self.contents.index.first();
+        if !(is_given_up || self.is_sole()) || !self.is_current() {
             return false;
         }
         self.finish_applying(context);

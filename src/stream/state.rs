@@ -176,7 +176,7 @@ impl Stream {
                 &mut snapshot,
             );
         }
-        self.contents.encode_ids(context, &self.peers.members, &mut snapshot);
+        self.contents.encode_ids(context, &mut snapshot);
         if snapshot.is_empty() {
             return Some(state);
         }

@@ -44,7 +44,7 @@ pub(super) fn with_replica(messages: u64, test: impl FnOnce(&mut Turn<'_, '_>)) 
         random: &mut Random::new(1),
         out: &mut Outbox::new(),
         budget: &mut Budget::new(u64::MAX, u64::MAX),
-        pace: &mut Pace::default(),
+        pace: &mut Pace::new(crate::Options::default(), crate::DiskFeatures::NONE),
         batches: &OpenBatches::default(),
         stored: Stored::default(),
     };

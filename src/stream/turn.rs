@@ -21,11 +21,19 @@ pub(crate) struct Peers {
     pub(crate) others: Arc<[PeerId]>,
     /// The other current members.
     pub(crate) members: Arc<[PeerId]>,
+    /// Whether none of them can be a nats-server.
+    pub(crate) are_jetwake_nodes: bool,
 }
 
 impl Peers {
     pub(crate) fn new(me: PeerId, others: &[PeerId]) -> Self {
-        Self { me, leader: None, others: others.into(), members: others.into() }
+        Self {
+            me,
+            leader: None,
+            others: others.into(),
+            members: others.into(),
+            are_jetwake_nodes: false,
+        }
     }
 }
 

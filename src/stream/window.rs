@@ -17,7 +17,7 @@ use super::dedupe::Dedupe;
 use crate::command::Report;
 use crate::context::Context;
 use crate::event::StoreMark;
-use crate::ids::{PeerId, Sequence};
+use crate::ids::Sequence;
 use crate::ledger::Part;
 use crate::time::{Time, WallClock};
 use crate::wire::{ConfigureStream, ID_BYTES, MessageIds, Omitted};
@@ -30,8 +30,6 @@ const NOT_IN_SNAPSHOT: &str = "they did not fit into the snapshot from which it 
 
 #[derive(Debug, Default)]
 pub(crate) struct Window {
-    /// Whether a timer frees expired ids. It needs [`Event::Adapt`](crate::Event::Adapt).
-    has_timer: bool,
     /// The reader of the log, during a start.
     logged: Option<Box<LoggedIds>>,
     /// Whether the snapshot from the disk is still to be read, and whether the last one may have ids.
@@ -55,7 +53,7 @@ impl Window {
         let expiry =
             dedupe.next_expiry().map(|end| (end / GRACE).saturating_add(1).saturating_mul(GRACE));
         let due = expiry.into_iter().chain(self.short_until).min();
-        due.filter(|_| self.has_timer).map(|time| wall.reaches(time))
+        due.map(|time| wall.reaches(time))
     }
 
     /// Announces that [`Contents::recall_ids`] will get the log of a store with this mark.
@@ -70,7 +68,6 @@ impl Contents {
     pub(super) fn review_window(&mut self, context: &mut Context<'_>) {
         let now = context.wall_time().as_timestamp();
         self.dedupe.expire(now);
-        self.window.has_timer = context.pace.allowed.adapts;
         self.dedupe.may_grow = context.pace.allowed.admits(Part::Ids);
         self.window.short_until.take_if(|until| *until <= now);
         if let Some(timestamp) = self.dedupe.dropped.take() {
@@ -109,15 +106,10 @@ impl Contents {
 
     /// Appends the newest ids that fit to a snapshot. Raft leaves them out for a member that cannot read
     /// them, and a node that does not watch its peers knows of none that can.
-    pub(super) fn encode_ids(
-        &self,
-        context: &Context<'_>,
-        others: &[PeerId],
-        buffer: &mut BytesMut,
-    ) {
+    pub(super) fn encode_ids(&self, context: &Context<'_>, buffer: &mut BytesMut) {
         let (now, limits) = (context.wall_time().as_timestamp(), context.limits);
         let count = self.dedupe.current(now).count();
-        if count == 0 || !context.pace.fitness.is_watched && !others.is_empty() {
+        if count == 0 {
             return;
         }
         let max_bytes = limits.snapshot.min(limits.peer_message).get() / 2;

@@ -114,8 +114,6 @@ pub use consumer::pull::PullRequest;
 pub use consumer::state::{ConsumerState, Pending, SequencePair};
 pub use error::{Fault, WireError};
 pub use ext::catchup_state::CatchupState;
-#[doc(hidden)]
-pub use ext::comparison::ComparisonMessage as ComparisonSays;
 pub use ext::comparison::{Comparison, ComparisonMessage};
 pub use ext::configure_stream::ConfigureStream;
 #[doc(hidden)]
@@ -126,8 +124,6 @@ pub use ext::range_digest::RangeDigest;
 pub use ext::record_request::RecordRequest;
 #[doc(hidden)]
 pub use ext::resend;
-#[doc(hidden)]
-pub use ext::snapshot_transfer::TransferMessage as TransferSays;
 pub use ext::snapshot_transfer::{SnapshotId, SnapshotTransfer, TransferMessage};
 #[doc(hidden)]
 pub use ext::summary::describe_summary;

@@ -210,7 +210,7 @@ fn members_change_while_all_else_fails() {
     for seed in seeds.clone() {
         println!("replay: JETWAKE_SEED={seed} cargo test --test cluster members_change_while_all");
         let kind = if seed % 2 == 0 { stream("S") } else { jetwake::config::GroupKind::Plain };
-        for create in [Cluster::new, Cluster::self_managed] {
+        for create in [Cluster::shared, Cluster::new] {
             coverage.merge(&play_changes(create, seed, vec![kind.clone()]));
         }
     }

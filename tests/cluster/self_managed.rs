@@ -56,7 +56,7 @@ fn lead(cluster: &mut Cluster, machine: Machine) {
 #[test]
 fn the_settings_of_one_member_change_nothing_and_every_member_shows_them() {
     for from_the_start in [true, false] {
-        let mut cluster = Cluster::self_managed(1, setup(3, 3));
+        let mut cluster = Cluster::new(1, setup(3, 3));
         if !from_the_start {
             lead(&mut cluster, N1);
             publish_for_a_second(&mut cluster);
@@ -85,7 +85,7 @@ fn the_settings_of_one_member_change_nothing_and_every_member_shows_them() {
 
 #[test]
 fn a_rolling_restart_changes_the_settings_with_the_second_of_three_members() {
-    let mut cluster = Cluster::self_managed(2, setup(3, 3));
+    let mut cluster = Cluster::new(2, setup(3, 3));
     lead(&mut cluster, N3);
     let new = settings(|new| new.description = "new".into());
     // Members that had the settings at different times are not a majority.
@@ -111,7 +111,7 @@ fn a_rolling_restart_changes_the_settings_with_the_second_of_three_members() {
 
 #[test]
 fn a_new_stream_waits_for_a_majority_unless_the_others_announce_nothing() {
-    let mut cluster = Cluster::self_managed(3, setup(3, 3));
+    let mut cluster = Cluster::new(3, setup(3, 3));
     cluster.restart_with(N2, settings(|other| other.max_age = 5_000_000_000));
     cluster.restart_with(N3, settings(|other| other.max_msgs = 7));
     cluster.run_for(SECOND * 10);
@@ -123,7 +123,7 @@ fn a_new_stream_waits_for_a_majority_unless_the_others_announce_nothing() {
     assert!(differ.contains("n2 has max_age = 5s, but n1 has max_age = 0ns"), "{differ}");
 
     // As among members of the first release.
-    let mut cluster = Cluster::self_managed(3, setup(3, 3));
+    let mut cluster = Cluster::new(3, setup(3, 3));
     cluster.network_mut().muted.push("$JSC.SETTINGS.".into());
     cluster.run_for(SECOND * 10);
     publish_for_a_second(&mut cluster);
@@ -134,7 +134,7 @@ fn a_new_stream_waits_for_a_majority_unless_the_others_announce_nothing() {
 fn a_dead_server_is_replaced_in_either_order() {
     let (add, remove) = (Change::Add(N4), Change::Remove(N3));
     for changes in [[add, remove], [remove, add]] {
-        let mut cluster = Cluster::self_managed(4, setup(4, 3));
+        let mut cluster = Cluster::new(4, setup(4, 3));
         cluster.crash(N4);
         lead(&mut cluster, N1);
         publish_for_a_second(&mut cluster);
@@ -163,8 +163,7 @@ fn a_dead_server_is_replaced_in_either_order() {
 
 #[test]
 fn a_jetwake_node_is_never_admitted_without_its_messages() {
-    let clusters =
-        [(Cluster::new(5, setup(2, 1)), N2), (Cluster::self_managed(5, setup(4, 3)), N4)];
+    let clusters = [(Cluster::shared(5, setup(2, 1)), N2), (Cluster::new(5, setup(4, 3)), N4)];
     for (mut cluster, joiner) in clusters {
         lead(&mut cluster, N1);
         publish_for_a_second(&mut cluster);

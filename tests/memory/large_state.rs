@@ -185,7 +185,7 @@ impl Pair {
 #[test]
 fn a_state_of_a_gigabyte_passes_through_two_cores_in_little_memory() {
     let mut pair = Pair::stopped(2, [("G".into(), GroupKind::Plain)]);
-    pair.servers.iter_mut().for_each(|server| server.setup = None);
+    pair.servers.iter_mut().for_each(|server| server.setup.disk = jetwake::DiskFeatures::NONE);
     (0..2).for_each(|at| pair.start_empty(at));
     let leads = |status: Status| status.leader_since.is_some() && status.commit > Index::ZERO;
     pair.until(|pair| (0..2).any(|at| leads(pair.status(at))));

@@ -31,9 +31,8 @@ fn bytes_after(config: &Value, resident: u64, subjects: u64, count: u64) -> i64 
         GroupKind::Meta(MetaConfig { cluster: "C".into(), ..MetaConfig::default() }),
     )];
     let (mut cluster, mut random) = (Cluster::<Forgetful>::stopped(1, groups), Random::new(1));
-    cluster.servers[0].setup = None;
+    cluster.servers[0].setup.options.resident_messages = resident;
     cluster.start_empty(0);
-    cluster.handle(0, Event::PageIndexes { resident });
     cluster.wait(Duration::from_secs(10));
     let (client, subject) = (r#"{"acc":"$G"}"#.into(), "$JS.API.STREAM.CREATE.S".into());
     cluster.ask(

@@ -49,7 +49,7 @@ impl Servers {
         let named = groups.into_iter().enumerate().map(|(number, it)| (format!("G{number}"), it));
         let mut servers = Self::stopped(count, named);
         for at in 0..count {
-            let setup = servers.servers[at].setup.as_mut().unwrap();
+            let setup = &mut servers.servers[at].setup;
             setup.memory_budget = budget.map(ByteCount::new);
             setup.options.server.get_or_insert_default().memory = ByteCount::new(1 << 40);
             servers.start_empty(at);
@@ -216,7 +216,7 @@ fn shards_share_one_index_of_the_subscriptions() {
     let [one, eight] = [1, 8].map(|shards| {
         let mut servers = Servers::stopped(1, [("G".into(), meta())]);
         servers.servers[0].shards = shards;
-        servers.servers[0].setup.as_mut().unwrap().options.clients = Some(Default::default());
+        servers.servers[0].setup.options.clients = Some(Default::default());
         servers.start_empty(0);
         servers.handle(0, Event::Client(ClientEvent::Connected { max_payload: MIB }));
         let subscribe = |number| {
@@ -232,7 +232,7 @@ fn shards_share_one_index_of_the_subscriptions() {
 /// One server with NATS clients, and a budget of 16 MiB.
 fn serving_within_budget() -> rig::Servers {
     let mut servers = rig::Servers::serving(1);
-    servers.servers[0].setup.as_mut().unwrap().memory_budget = Some(ByteCount::new(16 * MIB));
+    servers.servers[0].setup.memory_budget = Some(ByteCount::new(16 * MIB));
     servers.restart_as_they_are();
     servers.js_create(json!({ "name": "S", "allow_atomic": true, "allow_direct": true }));
     servers

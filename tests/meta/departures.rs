@@ -1,7 +1,6 @@
 //! Servers that are removed or retired in a row, or two at once, strand no group.
 
 use jetwake::event::{Event, Request};
-use jetwake::options::Options;
 use jetwake::time::Duration;
 use serde_json::json;
 
@@ -11,11 +10,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Servers with the program's options, and an idle stream `S` with one message and a consumer `C`.
 fn cluster(count: usize, replicas: usize) -> Servers {
-    let mut servers = Servers::serving_with(count, |_, options| {
-        let clients = options.clients.take();
-        *options = Options::recommended();
-        options.clients = clients;
-    });
+    let mut servers = Servers::serving(count);
     servers.js_create(json!({ "name": "S", "num_replicas": replicas }));
     servers.js_consumer("S", "C", json!({}));
     ok(servers.js_publish("S", "x"));

@@ -16,7 +16,7 @@ fn an_erasure_reaches_a_replica_through_a_snapshot() {
         (false, true, Some(EraseRanges(vec![(last, last)]))),
         (false, false, Some(EraseRanges(vec![]))),
     ] {
-        let mut servers = Servers::serving_with(3, |_, options| options.erase_messages = true);
+        let mut servers = Servers::serving(3);
         servers.js_create(json!({"name": "S", "subjects": ["S.a"], "num_replicas": 3}));
         let away = servers.follower("S");
         servers.fill("S", 1);

@@ -19,9 +19,8 @@ fn configure(servers: &mut Servers, action: &str, name: &str, replicas: usize) {
 
 /// Three servers. The first leads the meta group, two sleeping streams and a sleeping consumer.
 fn led_by_first() -> Servers {
-    let mut servers = Servers::serving_with(3, |config, options| {
+    let mut servers = Servers::serving_with(3, |config, _| {
         config.timers.comparison_rest = SECOND * 3600;
-        options.quick_rejoin = true;
     });
     for name in ["IDLE", "BUSY"] {
         configure(&mut servers, "CREATE", name, 3);
@@ -229,18 +228,6 @@ fn direct_gets_avoid_a_hung_disk() {
     });
     servers.wait(SECOND * 6);
     assert!(served(&mut servers) > 0);
-}
-
-#[test]
-fn a_server_hands_over_to_the_previous_release() {
-    let mut servers = led_by_first();
-    servers.without_fitness.extend([1, 2]);
-    servers.restart_each([1, 2]);
-    servers.wait(SECOND * 20);
-    ok(servers.js_publish("IDLE", "needs no grant"));
-    assert_eq!(servers.leaderships(0), GROUPS);
-    afflict(&mut servers, 0, Unfit::LameDuck);
-    assert_eq!(servers.leaderships(1) + servers.leaderships(2), GROUPS);
 }
 
 #[test]

@@ -18,7 +18,7 @@ const SECOND: Duration = Duration::from_secs(1);
 fn with_budget(count: usize) -> Servers {
     let mut servers = Servers::serving(count);
     for server in &mut servers.servers {
-        server.setup.as_mut().unwrap().memory_budget = Some(ByteCount::new(BUDGET));
+        server.setup.memory_budget = Some(ByteCount::new(BUDGET));
     }
     servers.restart_as_they_are();
     servers
@@ -103,7 +103,7 @@ fn a_server_that_starts_above_its_budget_serves_and_takes_all_that_frees_memory(
     servers.js_create(config);
     let key = |number: u64| format!("K.{number:0>2000}");
     (0..1000).for_each(|number| _ = ok(publish(&mut servers, &key(number), "", 1)));
-    servers.servers[0].setup.as_mut().unwrap().memory_budget = Some(ByteCount::new(MIB));
+    servers.servers[0].setup.memory_budget = Some(ByteCount::new(MIB));
     servers.restart_as_they_are();
     servers.await_stream_leader("K");
 
@@ -182,7 +182,7 @@ fn a_reservation_from_a_larger_budget_neither_blocks_others_nor_exceeds_the_budg
     let mut servers = Servers::serving(1);
     servers.js_create(json!({ "name": "R", "storage": "memory", "max_bytes": 100 * MIB }));
     servers.js_create(json!({ "name": "M", "storage": "memory" }));
-    servers.servers[0].setup.as_mut().unwrap().memory_budget = Some(ByteCount::new(BUDGET));
+    servers.servers[0].setup.memory_budget = Some(ByteCount::new(BUDGET));
     servers.restart_as_they_are();
     ["R", "M"].into_iter().for_each(|name| _ = servers.await_stream_leader(name));
     (0..50).for_each(|_| _ = ok(publish(&mut servers, "M", "", 100_000)));

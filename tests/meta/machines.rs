@@ -140,7 +140,6 @@ impl Servers {
         self.kill(at);
         let mut setup = Setup::default();
         setup.sharding.count = self.servers[at].shards;
-        setup.generations = Some(self.servers[at].disk.generations());
         setup.options.clients = Some(Default::default());
         setup.options.server.get_or_insert_default().tags = vec![kind_tag("tape"), server_name(at)];
         self.servers[at].node =
@@ -250,22 +249,7 @@ fn a_kill_during_the_creation_of_an_only_replica_needs_no_rescue() {
 }
 
 #[test]
-fn sessions_keep_the_old_format_while_a_server_of_the_previous_release_runs() {
-    let mut servers = Servers::with_tape(3, on(0));
-    servers.kill(2);
-    servers.servers[2].setup = None;
-    servers.create_node(2);
-    servers.queue(2, Event::WatchPeers { silence: SECOND });
-    servers.open_disk(2);
-    servers.wait(SECOND * 5);
-    servers.manage(GroupChange::Delete);
-    servers.manage(GroupChange::Create(on(0)));
-    assert_eq!(servers.open_session(), SessionId(1));
-    servers.start(2);
-    servers.wait(SECOND * 5);
-    assert!(servers.open_session().0 >= 1 << 51);
-
-    // The release of a member that is down is unknown.
+fn a_session_opens_while_a_member_is_down() {
     let mut servers = Servers::with_tape(3, GroupPlacement::replicas(3));
     servers.kill(2);
     (0..2).for_each(|at| servers.start(at));
@@ -392,6 +376,7 @@ fn a_leader_that_stalls_in_a_query_hands_over() {
 fn a_replica_that_waits_for_its_turn_to_join_does_not_keep_up() {
     let mut servers = Servers::with_tape(3, GroupPlacement::replicas(1));
     let (first, _) = servers.leader();
+    servers.propose(first, "x").unwrap();
     servers.stalled.extend((0..3).filter(|at| *at != first).map(|at| (at, Vec::new())));
     servers.manage(GroupChange::Update(GroupPlacement::replicas(3)));
     servers.wait(SECOND * 8);

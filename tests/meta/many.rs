@@ -159,7 +159,7 @@ fn call(cluster: &mut Cluster<()>, request: Request) {
 fn deleted_streams_and_consumers_leave_no_memory_behind() {
     let kind = GroupKind::Meta(MetaConfig { cluster: "C".into(), ..MetaConfig::default() });
     let mut cluster = Cluster::<()>::stopped(1, [("_meta_".into(), kind)]);
-    let options = cluster.servers[0].options.insert(jetwake::options::Options::recommended());
+    let options = &mut cluster.servers[0].setup.options;
     (options.server, options.clients) = (Some(Default::default()), Some(Default::default()));
     cluster.now = Time::from_nanos(1 << 60);
     cluster.create_node(0);

@@ -107,10 +107,7 @@ fn a_window_that_a_limit_shortens_is_reported_once_and_for_as_long_as_it_is_shor
         ("dedupe_ids", |servers| servers.servers[0].config.limits.dedupe_ids = 1000, |_| {}),
         (
             "memory budget",
-            |servers| {
-                servers.servers[0].setup.as_mut().unwrap().memory_budget =
-                    Some(ByteCount::new(1 << 20))
-            },
+            |servers| servers.servers[0].setup.memory_budget = Some(ByteCount::new(1 << 20)),
             |_| {},
         ),
         (
@@ -152,27 +149,24 @@ fn a_window_that_a_limit_shortens_is_reported_once_and_for_as_long_as_it_is_shor
 }
 
 #[test]
-fn a_snapshot_keeps_its_ids_while_a_member_is_down_and_loses_them_only_for_an_earlier_release() {
-    for is_upgraded in [true, false] {
-        let mut servers = Servers::serving(3);
-        create(&mut servers, json!({ "max_msgs": 1 }));
-        servers.stop(2);
-        servers.restart_each([0, 1]);
-        servers.await_stream_leader("S");
-        ["a", "b"].into_iter().for_each(|id| _ = ok(publish(&mut servers, id)));
-        for at in 0..2 {
-            servers.ask(at, servers.group(at, "S").unwrap(), Request::Snapshot);
-        }
-        servers.restart_each([0, 1]);
-        servers.await_stream_leader("S");
-        assert_eq!(publish(&mut servers, "a")["duplicate"], true);
-
-        servers.without_revision.extend((!is_upgraded).then_some(2));
-        servers.start(2);
-        servers.wait_for("all replicas", |servers| servers.is_replicated("S", 3, 1));
-        let name = servers.assigned(2, "S").unwrap().group.name;
-        let log = servers.disk(2).log(&GroupName::new(name).unwrap()).unwrap();
-        let file = &log.snapshot.as_ref().unwrap().file;
-        assert_eq!(file.windows(2).any(|pair| pair == [b'\n', 252]), is_upgraded);
+fn a_snapshot_keeps_its_ids_while_a_member_is_down() {
+    let mut servers = Servers::serving(3);
+    create(&mut servers, json!({ "max_msgs": 1 }));
+    servers.stop(2);
+    servers.restart_each([0, 1]);
+    servers.await_stream_leader("S");
+    ["a", "b"].into_iter().for_each(|id| _ = ok(publish(&mut servers, id)));
+    for at in 0..2 {
+        servers.ask(at, servers.group(at, "S").unwrap(), Request::Snapshot);
     }
+    servers.restart_each([0, 1]);
+    servers.await_stream_leader("S");
+    assert_eq!(publish(&mut servers, "a")["duplicate"], true);
+
+    servers.start(2);
+    servers.wait_for("all replicas", |servers| servers.is_replicated("S", 3, 1));
+    let name = servers.assigned(2, "S").unwrap().group.name;
+    let log = servers.disk(2).log(&GroupName::new(name).unwrap()).unwrap();
+    let file = &log.snapshot.as_ref().unwrap().file;
+    assert!(file.windows(2).any(|pair| pair == [b'\n', 252]));
 }

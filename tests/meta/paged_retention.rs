@@ -172,6 +172,7 @@ fn a_corrupt_page_makes_an_interest_stream_remove_nothing() {
     servers.js_consumer("K", "A", json!({"filter_subject": "K.a"}));
     servers.js_consumer("K", "B", json!({"filter_subjects": ["K.b", "K.c"]}));
     fill(&mut servers, 6000, "", subject);
+    servers.restart_without_generations();
     rest(&mut servers);
     servers.corrupts_page = true;
     ok(servers.js("CONSUMER.DELETE.K.A", ""));

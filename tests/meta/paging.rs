@@ -146,7 +146,6 @@ fn every_operation_has_the_same_result_with_pages() {
 #[test]
 fn a_corrupt_page_is_built_again_while_the_server_runs() {
     let (mut servers, _) = filled(Some(0));
-    servers.servers[0].setup.get_or_insert_default().generations = Some(Default::default());
     servers.restart_as_they_are();
     servers.wait(Duration::from_secs(30));
     servers.corrupts_page = true;
@@ -160,6 +159,7 @@ fn a_corrupt_page_is_built_again_while_the_server_runs() {
 #[test]
 fn a_corrupt_page_halts_the_replica_and_a_restart_has_every_message() {
     let (mut servers, _) = filled(Some(0));
+    servers.restart_without_generations();
     servers.corrupts_page = true;
     servers.client_send("$JS.API.STREAM.PURGE.K", "_IN.purge", "", r#"{"filter":"K.rare"}"#);
     servers.wait(Duration::from_secs(1));

@@ -1,10 +1,10 @@
 //! Invalid requests are refused with nats-server's codes and texts.
 
 use bytes::Bytes;
-use jetwake::cluster::api::ApiRequest;
-use jetwake::cluster::consumer_check::ConsumerBounds;
+use jetwake::api::ApiRequest;
 use jetwake::config::MetaConfig;
 use jetwake::event::Request;
+use jetwake::internals::consumer_check::ConsumerBounds;
 use jetwake::limits::Limits;
 use jetwake::time::Duration;
 use jetwake::wire::ConsumerChange;

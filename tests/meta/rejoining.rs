@@ -3,7 +3,6 @@
 use jetwake::config::{GroupConfig, GroupKind};
 use jetwake::event::Request;
 use jetwake::ids::{GroupId, GroupName};
-use jetwake::options::Options;
 use jetwake::time::Duration;
 use jetwake::wire::StreamConfig;
 
@@ -15,7 +14,7 @@ const CONFIGURED: GroupId = GroupId(1);
 /// Server 0 has rescued a configured stream, stored a message and compacted its log. The others are down.
 fn rescued_configured_stream() -> Servers {
     let mut servers = Servers::serving_with(3, |config, options| {
-        *options = Options::recommended();
+        options.clients = None;
         let stream = StreamConfig { num_replicas: 3, ..StreamConfig::new("S", ["S".into()]) };
         let (name, members) = (GroupName::new("S").unwrap(), config.groups[0].members.clone());
         config.groups.push(GroupConfig { name, members, kind: GroupKind::Stream(stream) });

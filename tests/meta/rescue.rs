@@ -6,7 +6,6 @@ mod readers;
 use jetwake::command::{Command, LogChange};
 use jetwake::event::{Event, Impairment, Loss, RecoveryStatus, Request, TermAndVote};
 use jetwake::ids::{ByteCount, GroupId, GroupName, PeerId, WriteId};
-use jetwake::options::Options;
 use jetwake::status::Health;
 use jetwake::subject::append_entry;
 use jetwake::time::Duration;
@@ -28,11 +27,8 @@ fn compared_every(
     replicas: usize,
     storage: &str,
 ) -> Servers {
-    let mut servers = Servers::serving_with(count, |config, options| {
+    let mut servers = Servers::serving_with(count, |config, _| {
         config.timers.comparison_rest = comparison_rest;
-        let clients = options.clients.take();
-        *options = Options::recommended();
-        options.clients = clients;
     });
     servers.js_create(json!({ "name": "S", "num_replicas": replicas, "storage": storage }));
     servers.js_consumer("S", "C", json!({}));

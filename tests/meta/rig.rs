@@ -14,7 +14,6 @@ use jetwake::event::{ConsumerAction, Damage, Event, Failure, LostMessages, Reque
 use jetwake::ids::{ByteCount, GroupId, GroupName, RequestId};
 use jetwake::limits::Limits;
 use jetwake::memory::{Log, MemoryDisk};
-use jetwake::options::Options;
 use jetwake::time::{Duration, Time};
 use jetwake::wire::control::{Channel, Control};
 use jetwake::wire::{
@@ -55,9 +54,7 @@ pub(crate) struct Rig {
     pub(crate) write_times: BTreeMap<usize, Duration>,
     /// A replica whose log writes do not wait for those of other groups.
     pub(crate) writes_ahead: Option<(usize, GroupId)>,
-    /// Servers that act as the release before `Event::WatchFitness`, from their next start on.
-    pub(crate) without_fitness: BTreeSet<usize>,
-    /// Servers whose vitals arrive as those of the release before their revision.
+    /// Servers whose vitals arrive as those of release 0.3.0, which have no revision.
     pub(crate) without_revision: BTreeSet<usize>,
     /// The number of elections that each server has won.
     pub(crate) elections: BTreeMap<usize, usize>,
@@ -315,10 +312,12 @@ impl Servers {
         servers
     }
 
-    /// Like [`led`](Self::led), with nodes from `Node::new`.
-    pub(crate) fn led_without_options(count: usize) -> Self {
+    /// Like [`led`](Self::led), with a meta group that may have nats-servers as members.
+    pub(crate) fn led_shared(count: usize) -> Self {
         let mut servers = Self::with_meta(count, MetaConfig::default());
-        servers.servers.iter_mut().for_each(|server| server.setup = None);
+        for server in &mut servers.servers {
+            server.setup.shared.push(jetwake::node::SharedGroup { group: META, sync: None });
+        }
         servers.start_each(0..count);
         servers.await_leader();
         servers
@@ -332,26 +331,11 @@ impl Servers {
 
     pub(crate) fn start_without_disk(&mut self, at: usize) {
         self.servers[at].config.seed += 100;
-        if let (Some(resident), Some(setup)) = (self.resident, &mut self.servers[at].setup) {
-            setup.resident_messages = Some(resident);
+        if let Some(resident) = self.resident {
+            self.servers[at].setup.options.resident_messages = resident;
         }
-        if self.without_fitness.contains(&at) {
-            self.create_node_without_fitness(at);
-        } else {
-            self.create_node(at);
-        }
-        self.start_serving(at);
-    }
-
-    fn create_node_without_fitness(&mut self, at: usize) {
-        let setup = self.servers[at].setup.take();
         self.create_node(at);
-        self.servers[at].setup = setup;
-        let silence = self.servers[at].config.timers.peer_silence();
-        self.queue(at, Event::WatchPeers { silence });
-        self.queue(at, Event::EraseRanges);
-        self.queue(at, Event::SelfManaged { group: META });
-        self.queue(at, Event::RecoverGroups);
+        self.start_serving(at);
     }
 
     /// Kills a server's process. Its disk stays.
@@ -454,12 +438,12 @@ impl Servers {
 
     /// Gives a server these tags, and reports that to every server at once.
     pub(crate) fn tag(&mut self, at: usize, tags: &[&str]) {
-        if self.servers[at].setup.is_some() {
-            let options = self.servers[at].options.get_or_insert_with(Options::recommended);
-            options.server.get_or_insert_default().tags =
-                tags.iter().map(|it| (*it).into()).collect();
-            let event = Event::Options(Box::new(options.clone()));
-            self.queue(at, event);
+        let setup = &mut self.servers[at].setup;
+        if setup.shared.is_empty() {
+            let server = setup.options.server.get_or_insert_default();
+            server.tags = tags.iter().map(|tag| (*tag).into()).collect();
+            let event = jetwake::event::ClientEvent::Capacity(server.clone().into());
+            self.queue(at, Event::Client(event));
         }
         self.tag_in(at, "C", tags);
     }
@@ -748,4 +732,13 @@ pub(crate) fn api(subject: &str, payload: &str) -> Request {
 fn api_of(account: &str, subject: &str, payload: &str) -> Request {
     let client = format!(r#"{{"acc":"{account}","cluster":"C"}}"#).into();
     Request::Api { client, subject: format!("$JS.API.{subject}").into(), payload: bytes(payload) }
+}
+
+impl Servers {
+    /// Restarts the servers on disks without generations. A replica that halts there stays halted.
+    pub(crate) fn restart_without_generations(&mut self) {
+        self.servers.iter_mut().for_each(|server| server.setup.disk.generations = false);
+        self.restart_as_they_are();
+        self.wait(Duration::from_secs(30));
+    }
 }

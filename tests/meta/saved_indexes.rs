@@ -68,7 +68,9 @@ fn start(settings: &Value, files: &Files, now: Time) -> Single {
     config.as_object_mut().unwrap().extend(settings.as_object().unwrap().clone());
     let kind = GroupKind::Stream(serde_json::from_str(&config.to_string()).unwrap());
     let mut single = Single::stopped(1, [("S".into(), kind)]);
-    single.servers[0].setup.get_or_insert_default().resident_messages = Some(RESIDENT);
+    single.servers[0].setup.options.resident_messages = RESIDENT;
+    // The engine alone keeps none.
+    single.servers[0].setup.disk.generations = false;
     let name = single.servers[0].config.groups[0].name.clone();
     let (engine, mut opened) = SimulatedDisk::start(files, 1 << 17, 1, &[name]).unwrap();
     (single.engine, single.now) = (Some(engine), now);

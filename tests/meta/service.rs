@@ -619,7 +619,7 @@ fn configured_streams_are_served_with_and_without_a_meta_group() {
         }
         assert_eq!(code(&servers.js("STREAM.INFO.none", "")), Some(10059));
         let created = servers.js("STREAM.CREATE.AB", &config("AB", 1).to_string());
-        assert_eq!(created.to_string().contains("--jetstream"), !meta, "{created}");
+        assert_eq!(created.to_string().contains("jetstream = true"), !meta, "{created}");
         let names = if meta { json!(["A", "AB", "B"]) } else { json!(["A", "B"]) };
         assert_eq!(servers.js("STREAM.NAMES", "")["streams"], names);
         assert_eq!(servers.js("STREAM.NAMES", r#"{"subject":"B.a"}"#)["streams"], json!(["B"]));
@@ -627,7 +627,7 @@ fn configured_streams_are_served_with_and_without_a_meta_group() {
         let length = |list: &Value| list.as_array().map_or(0, Vec::len);
         assert_eq!(length(&list["streams"]) + length(&list["missing"]), length(&names), "{list}");
         let refused = servers.js("CONSUMER.CREATE.A.C", &consumer_request("A", "C", ""));
-        assert_eq!(refused.to_string().contains("--nats-leaf"), !leaf, "{refused}");
+        assert_eq!(refused.to_string().contains("use `jetwake serve`"), !leaf, "{refused}");
         assert_eq!(code(&refused), Some(10003));
         if meta {
             assert_eq!(code(&servers.js("STREAM.CREATE.B", r#"{"name":"B"}"#)), Some(10058));

@@ -1,6 +1,6 @@
 //! Nodes with several shards. With `JETWAKE_THREADS`, the other tests run on such nodes too.
 
-use jetwake::command::{Command, Report};
+use jetwake::command::Command;
 use jetwake::event::{ClientEvent, ClientMessage, Event};
 use jetwake::ids::ByteCount;
 use jetwake::node::{Executor, Job};
@@ -169,7 +169,7 @@ fn limited(limit: &str, shards: usize) -> Servers {
     match limit {
         "stored_bytes" => server.config.limits.stored_bytes = bytes,
         "account_bytes" => server.config.limits.account_bytes = bytes,
-        _ => server.options.as_mut().unwrap().server.get_or_insert_default().disk = bytes,
+        _ => server.setup.options.server.get_or_insert_default().disk = bytes,
     }
     restart(&mut servers, &[shards]);
     servers
@@ -377,16 +377,12 @@ fn overwrites_in_flight_leave_all_room_to_other_streams() {
 }
 
 #[test]
-fn an_invalid_or_late_division_is_refused() {
-    let mut servers = single();
+fn an_invalid_division_is_refused() {
+    let servers = single();
     let (now, mut setup) = (servers.now, Setup::default());
     for count in [0, Sharding::MAX + 1] {
         setup.sharding.count = count;
         let error = Node::start(now, servers.servers[0].config.clone(), &setup).unwrap_err();
         assert_eq!(error.field, "sharding.count");
     }
-    servers.node_mut(0).handle(now, Event::Shards(Sharding::new(2)));
-    let report = servers.node_mut(0).poll();
-    assert!(matches!(report, Some(Command::Report { report: Report::Refused { .. }, .. })));
-    names().for_each(|name| _ = ok(servers.js_publish(&name, "")));
 }

@@ -276,7 +276,6 @@ impl Servers {
         let mut setup = Setup::default();
         setup.sharding.count = server.shards;
         setup.options.clients = Some(Default::default());
-        setup.generations = Some(server.disk.generations());
         let config = server.config.clone();
         self.names.insert((at, GroupId(0)), config.groups[0].name.clone());
         self.servers[at].node = Some(Node::start(self.now, config, &setup).unwrap());
@@ -289,6 +288,8 @@ impl Servers {
             let says = StateMachineEvent::Started {
                 applied: Index::ZERO,
                 window: ByteCount::new(1 << 20),
+                identity: None,
+                sessions: None,
             };
             self.queue(at, Event::Machine { group: GroupId(0), says });
         }

@@ -156,12 +156,23 @@ fn get(servers: &mut Servers, request: &str, field: &str) -> Value {
     value.parse().expect("a number")
 }
 
+impl Servers {
+    /// Restarts the servers with these sizes of a step, and lets their groups elect leaders.
+    fn restart_with_steps(&mut self, steps: &[u32]) {
+        for (server, step) in self.servers.iter_mut().zip(steps) {
+            server.setup.options.work_per_step = *step;
+        }
+        self.restart_as_they_are();
+        self.wait(Duration::from_secs(20));
+    }
+}
+
 #[test]
 fn every_search_takes_bounded_steps() {
     // The first and the second half of the messages have their own keys.
     let halves = |number| format!("K.{}.{number}", (number - 1) / (KEYS / 2));
     let mut servers = filled(1, &Value::Null, KEYS, halves);
-    servers.handle(0, Event::WorkPerStep(1024));
+    servers.restart_with_steps(&[1024]);
     servers.listen("_IN.*", "");
     type Search = (&'static str, fn(&mut Servers) -> Value, u64);
     let cases: [Search; 9] = [
@@ -253,12 +264,9 @@ fn a_meta_snapshot_takes_steps_and_is_the_same_whatever_their_size() {
     for name in ["A", "B", "Z"] {
         servers.js_create(json!({"name": name}));
     }
-    servers.wait(Duration::from_secs(1));
+    servers.restart_with_steps(&[32, 160, 4096]);
     servers.listen("_IN.*", "");
     let assignments = servers.node(0).assignments().expect("a meta group").snapshot();
-    for (at, step) in [32, 160, 4096].into_iter().enumerate() {
-        servers.handle(at, Event::WorkPerStep(step));
-    }
     servers.snapshot_meta(0..3);
     servers.client_send(&key(1), "_IN.publish", "", "x");
     servers.client_send("$JS.API.STREAM.DELETE.A", "_IN.delete", "", "");
@@ -309,7 +317,7 @@ fn one_overlap_among_10_000_subjects_or_filters_is_found() {
 fn purging() -> Servers {
     let mut servers = filled(3, &Value::Null, 2_000, key);
     ok(servers.js("STREAM.CREATE.S", r#"{"name":"S","num_replicas":3}"#));
-    (0..3).for_each(|at| servers.handle(at, Event::WorkPerStep(4 + 4 * at as u32)));
+    servers.restart_with_steps(&[4, 8, 12]);
     servers.wait(Duration::from_millis(1));
     servers.listen("_IN.*", "");
     servers.client_send("$JS.API.STREAM.PURGE.K", "_IN.purge", "", r#"{"filter":"K.0.*"}"#);

@@ -1,7 +1,6 @@
 //! A replica of a deleted stream confirms nothing once a successor serves.
 
 use jetwake::event::{Event, Query, Request};
-use jetwake::options::Options;
 use jetwake::status::Unfit;
 use jetwake::time::Duration;
 use serde_json::json;
@@ -193,11 +192,7 @@ fn what_a_deleted_stream_acknowledged_while_it_was_cut_off_is_set_aside() {
         (true, None, false, &[]),
         (false, None, false, &[]),
     ] {
-        let mut servers = Servers::serving_with(3, |_, options| {
-            let clients = options.clients.take();
-            *options = Options::recommended();
-            options.clients = clients;
-        });
+        let mut servers = Servers::serving(3);
         create(&mut servers, "K", 1, false);
         let holder = servers.await_stream_leader("K").0;
         servers.transfer_meta(servers.others(holder)[0]);

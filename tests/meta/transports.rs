@@ -190,7 +190,9 @@ impl Servers {
     }
 
     fn start(&mut self, at: usize) {
-        let options: &mut Options = &mut self.servers[at].setup.as_mut().unwrap().options;
+        // This network has no connections, on which servers would compare their generations.
+        self.servers[at].setup.disk.generations = false;
+        let options: &mut Options = &mut self.servers[at].setup.options;
         options.clients = Some(Default::default());
         options.server.get_or_insert_default().tags = vec![server_name(at)];
         self.create_node(at);

@@ -1,13 +1,11 @@
 //! Set-up and steps that the tests share. The node under test is `n1`. The test plays the other
 //! members, and `n2` leads in term 1 unless the test says otherwise.
 
-use jetwake::Setup;
 use jetwake::command::{Answer, Report, Role};
 use jetwake::config::{Config, GroupKind};
-use jetwake::event::{Event, Loss, RecoveryStatus};
+use jetwake::event::{Loss, RecoveryStatus};
 use jetwake::ids::{ByteCount, PeerId, RequestId};
 use jetwake::limits::Limits;
-use jetwake::options::Options;
 use jetwake::subject::Subject;
 use jetwake::time::Duration;
 use jetwake::wire::{AppendEntry, StreamConfig};
@@ -33,7 +31,7 @@ pub(crate) fn stream() -> GroupKind {
 
 /// Starts a node as the program does.
 pub(crate) fn start_member(config: Config, disk: LoneDisk) -> Lone {
-    Lone::start_with(config, disk, Some(Setup::default()))
+    Lone::start(config, disk)
 }
 
 pub(crate) fn plain_member(members: &[&str]) -> Lone {
@@ -87,12 +85,6 @@ pub(crate) fn applied(node: &mut Lone, through: u64) {
     node.machine_processed(through, through);
 }
 
-pub(crate) fn set_options(node: &mut Lone, change: impl FnOnce(&mut Options)) {
-    let mut options = Options::recommended();
-    change(&mut options);
-    node.handle(Event::Options(Box::new(options)));
-}
-
 /// An append entry without entries, which follows the record `last`.
 pub(crate) fn after(last: u64) -> Append {
     Append::by("n2", 1).after(u64::from(last > 0), last)
@@ -120,9 +112,18 @@ pub(crate) fn follower(records: u64, committed: u64) -> Lone {
     node
 }
 
-/// Like [`follower`], from `Node::new`.
-pub(crate) fn follower_without_options(records: u64, committed: u64) -> Lone {
-    let mut node = Lone::plain(&MEMBERS);
+/// Starts a member of a group that may have nats-servers as members. It takes no census.
+pub(crate) fn start_shared(config: Config, disk: LoneDisk) -> Lone {
+    Lone::start_with(config, disk, jetwake_sim::lone::shared_setup())
+}
+
+pub(crate) fn shared_member(members: &[&str]) -> Lone {
+    start_shared(config(members, GroupKind::Plain), LoneDisk::default())
+}
+
+/// Like [`follower`], in a group that may have nats-servers as members.
+pub(crate) fn shared_follower(records: u64, committed: u64) -> Lone {
+    let mut node = shared_member(&MEMBERS);
     fill(&mut node, records, committed);
     node
 }

@@ -9,7 +9,7 @@ use jetwake::wire::{EntryKind, StreamMessageView, VoteRequest};
 use jetwake_sim::lone::{Append, Lone, LoneDisk, config};
 use jetwake_sim::setup::stream;
 
-use crate::common::{MEMBERS, member, member_of, member_without_cache, release_loads, set_options};
+use crate::common::{MEMBERS, member, member_of, member_without_cache, release_loads};
 use crate::damage::record_of_term_4;
 
 const TEXTS: [&str; 3] = ["one", "two", "three"];
@@ -17,7 +17,6 @@ const TEXTS: [&str; 3] = ["one", "two", "three"];
 /// A follower with three uncommitted records, of which it caches only the last.
 fn follower() -> Lone {
     let mut node = member_without_cache();
-    set_options(&mut node, |options| options.repair_logs = true);
     (1..=3).for_each(|index| node.hear(&record_of_term_4(index)));
     assert_eq!(node.acks().last(), Some(&(4, 3)));
     node
@@ -151,7 +150,7 @@ fn a_leader_refuses_publishes_while_no_quorum_has_room() {
     full.hear(&message(0));
     let mark = full.sent().pop().unwrap().reply;
 
-    let mut node = Lone::start(config(&MEMBERS, stream("S")), LoneDisk::default());
+    let mut node = crate::common::start_shared(config(&MEMBERS, stream("S")), LoneDisk::default());
     node.elect(&["n2"]);
     let mut refuses = |marks: [&Option<Subject>; 2]| {
         let (term, last) = (node.status().term.get(), node.status().last.index.get());
@@ -172,7 +171,6 @@ fn a_leader_refuses_publishes_while_no_quorum_has_room() {
 #[test]
 fn a_leader_greets_a_member_that_connects_or_announces_itself() {
     let mut node = member();
-    set_options(&mut node, |options| options.quick_rejoin = true);
     node.elect(&["n2"]);
     node.sent();
     let [n3, other] = ["n3", "n9"].map(PeerId::from_name);

@@ -5,12 +5,11 @@ use jetwake::event::Event;
 use jetwake::wire::EntryKind;
 use jetwake_sim::lone::Lone;
 
-use crate::common::{after, follower, millis, peer, seconds, set_options, term};
+use crate::common::{after, follower, millis, peer, seconds, term};
 
 /// A follower of n2 whose connection to `lost` has just closed.
 fn disconnected_from(lost: &str) -> Lone {
     let mut node = follower(2, 2);
-    set_options(&mut node, |options| options.quick_rejoin = true);
     node.handle(Event::Disconnected(peer(lost)));
     node
 }

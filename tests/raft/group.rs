@@ -133,7 +133,7 @@ fn a_new_group_of_one_member_has_a_leader_at_once() {
 fn a_lost_quorum_takes_some_time() {
     let mut config = config(&MEMBERS, GroupKind::Plain);
     config.timers.lost_quorum = Duration::ZERO;
-    let error = Node::new(config).map(|_| ()).expect_err("it cannot work");
+    let error = config.validate().expect_err("it cannot work");
     assert_eq!(error.field, "timers.lost_quorum");
 }
 
@@ -146,7 +146,7 @@ fn health_names_what_is_wrong() {
     assert!(matches!(node.health(), Health::NoLeader { .. }));
 
     // With a census, the group would be stuck by the end.
-    let mut node = Lone::plain(&MEMBERS);
+    let mut node = crate::common::shared_member(&MEMBERS);
     node.hear(&after(0).commit(1).entry("a"));
     assert_eq!(node.health(), Health::Healthy);
     node.wait(millis(2_500));
@@ -239,10 +239,11 @@ fn a_snapshot_too_large_to_read_is_not_written() {
 
 #[test]
 fn a_stream_that_others_made_is_asked_for_where_they_say() {
-    let mut node = Node::new(config(&MEMBERS, stream())).expect("it works");
     let sync = Subject::from_static("$JSC.SYNC.abcdefgh");
     let (group, now) = (GroupId(0), Time::ZERO);
-    node.handle(now, Event::Assigned { group, sync: sync.clone() });
+    let mut setup = jetwake_sim::lone::shared_setup();
+    setup.shared[0].sync = Some(sync.clone());
+    let mut node = Node::start(now, config(&MEMBERS, stream()), &setup).expect("it works");
     node.handle(now, Event::Opened { group, disk: Opened::default() });
     let asked: Vec<_> = std::iter::from_fn(|| node.poll()).collect();
     let listens = |to: &Subject| asked.contains(&Command::Subscribe(to.clone()));
@@ -254,11 +255,10 @@ fn a_stream_that_others_made_is_asked_for_where_they_say() {
 #[test]
 fn a_stream_of_the_members_own_is_as_its_log_says() {
     for logged in [true, false] {
-        let mut node = Node::new(config(&["n1"], stream())).expect("it works");
         let (group, mut now, mut found) = (GroupId(0), Time::ZERO, false);
-        if logged {
-            node.handle(now, Event::ConfigurationLogged { group });
-        }
+        let setup =
+            if logged { jetwake_sim::lone::setup() } else { jetwake_sim::lone::shared_setup() };
+        let mut node = Node::start(now, config(&["n1"], stream()), &setup).expect("it works");
         node.handle(now, Event::Opened { group, disk: Opened::default() });
         while now < Time::ZERO + seconds(20) {
             while let Some(command) = node.poll() {

@@ -9,7 +9,6 @@ use jetwake::config::GroupKind;
 use jetwake::event::{Event, Request};
 use jetwake::ids::GroupId;
 use jetwake::limits::Timers;
-use jetwake::options::Options;
 use jetwake::time::Duration;
 
 use crate::cluster::{self, Hooks};
@@ -27,7 +26,10 @@ struct Costs {
     turn: u64,
     /// The turns in which one node has sent messages to another.
     sending_turns: BTreeMap<(usize, usize), BTreeSet<u64>>,
+    /// The messages of the groups.
     messages: u64,
+    /// Whether the nodes get no pulses from each other, as from nats-servers.
+    loses_pulses: bool,
     records_written: usize,
     /// The number of entries that each node has applied in each group.
     applied: BTreeMap<(usize, GroupId), usize>,
@@ -51,6 +53,15 @@ impl Hooks for Costs {
             cluster.records_written += 1;
             return cluster.queue_after(cluster.fsync[to], to, event);
         }
+        let is_of_group =
+            |subject: &jetwake::subject::Subject| subject.as_bytes().starts_with(b"$NRG.");
+        if !matches!(&event, Event::Received { subject, .. } if is_of_group(subject)) {
+            let is_pulse = matches!(&event, Event::Received { subject, .. } if subject.as_bytes().starts_with(b"$JSC.PULSE."));
+            if !(is_pulse && cluster.loses_pulses) {
+                cluster.queue_after(DELAY, to, event);
+            }
+            return;
+        }
         let turn = cluster.turn;
         cluster.sending_turns.entry((from, to)).or_default().insert(turn);
         cluster.messages += 1;
@@ -60,20 +71,16 @@ impl Hooks for Costs {
 
 impl Cluster {
     /// Starts the nodes, and lets every group elect a leader.
-    fn new(options: &Options) -> Self {
-        Self::with_setup(Some(&Setup::default()), options)
-    }
-
-    fn with_setup(setup: Option<&Setup>, options: &Options) -> Self {
+    fn new(setup: &Setup) -> Self {
         let groups = (0..GROUPS).map(|number| (format!("G{number}"), GroupKind::Plain));
         let mut cluster = Self::stopped(3, groups);
+        cluster.loses_pulses = !setup.shared.is_empty();
         for at in 0..3 {
-            cluster.servers[at].options = Some(options.clone());
-            cluster.servers[at].setup = setup.cloned();
+            cluster.servers[at].setup = setup.clone();
             cluster.start_empty(at);
         }
         cluster.wait(Duration::from_millis(30_100));
-        *cluster = Costs::default();
+        *cluster = Costs { loses_pulses: cluster.loses_pulses, ..Costs::default() };
         cluster
     }
 
@@ -94,12 +101,20 @@ impl Cluster {
     }
 }
 
+/// A setup in which nats-servers may be members of every group.
+fn shared() -> Setup {
+    let mut setup = Setup::default();
+    let shared = |group| jetwake::node::SharedGroup { group: GroupId(group), sync: None };
+    setup.shared.extend((0..GROUPS).map(shared));
+    setup
+}
+
 /// The heartbeats between two nodes leave in one turn, which a driver sends as one frame, and so do
 /// the responses.
 #[test]
 fn idle_groups_share_their_heartbeats() {
-    // With the program's setup, idle groups sleep.
-    let mut cluster = Cluster::with_setup(None, &Options::default());
+    // Other idle groups sleep.
+    let mut cluster = Cluster::new(&shared());
     let beats = 20;
     cluster.wait(Timers::default().heartbeat * u32::try_from(beats).expect("twenty is small"));
     let (messages, heartbeats) = (cluster.messages, u64::from(GROUPS) * 2 * beats);
@@ -114,9 +129,9 @@ fn idle_groups_share_their_heartbeats() {
 }
 
 fn with_flushes_in_flight(max: usize) -> Cluster {
-    let mut options = Options::recommended();
-    options.flushes_in_flight = NonZeroUsize::new(max);
-    Cluster::new(&options)
+    let mut setup = Setup::default();
+    setup.options.flushes_in_flight = NonZeroUsize::new(max);
+    Cluster::new(&setup)
 }
 
 #[test]
@@ -168,10 +183,8 @@ fn a_stalled_disk_only_slows_the_turns() {
 
 #[test]
 fn a_one_way_commit_reaches_the_followers_and_gets_no_response() {
-    for (one_way, expected) in [(false, 8), (true, 6)] {
-        let mut options = Options::recommended();
-        options.one_way_commits = one_way;
-        let mut cluster = Cluster::new(&options);
+    for (setup, expected) in [(shared(), 8), (Setup::default(), 6)] {
+        let mut cluster = Cluster::new(&setup);
         cluster.propose_everywhere();
         cluster.wait(DELAY * 10);
         assert_eq!([0, 1, 2].map(|at| cluster.least_applied(at)), [1; 3]);

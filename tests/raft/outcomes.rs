@@ -13,7 +13,7 @@ use jetwake::options::Options;
 use jetwake::status::{AwaitedCommand, Health};
 use jetwake::time::{Duration, Time};
 use jetwake::wire::ApiError;
-use jetwake_sim::lone::{Append, GROUP, config};
+use jetwake_sim::lone::{Append, GROUP, LoneDisk, config};
 use jetwake_sim::setup::stream;
 
 use crate::cluster::{Cluster, Hooks};
@@ -47,11 +47,13 @@ impl Hooks for Mail {
     }
 }
 
-/// A node without options, which has no commands or deadlines but those of its group.
+/// A node that has not opened its group, and has no commands left.
 fn node(at: usize, kind: GroupKind) -> Node {
     let mut config = config(&NAMES, kind);
     config.name = NAMES[at].into();
-    Node::new(config).expect("the configuration is valid")
+    let mut node = Node::start(Time::ZERO, config, &jetwake_sim::lone::setup()).unwrap();
+    drain(&mut node);
+    node
 }
 
 fn peer(at: usize) -> PeerId {
@@ -59,7 +61,7 @@ fn peer(at: usize) -> PeerId {
 }
 
 fn opened() -> Event {
-    Event::Opened { group: GROUP, disk: Opened::default() }
+    Event::Opened { group: GROUP, disk: LoneDisk::default().opened() }
 }
 
 fn drain(node: &mut Node) -> Vec<Command> {
@@ -74,11 +76,13 @@ impl Trio {
     /// Starts the members, and makes `n1` their leader.
     fn led() -> Self {
         let mut trio = Self::stopped(3, [("LONE".into(), GroupKind::Plain)]);
-        let mut options = Options::recommended();
+        let mut options = Options::default();
         (options.leadership_changes, options.linearizable_reads) = (true, 3);
         for at in 0..3 {
-            (trio.servers[at].config.seed, trio.servers[at].options) = (1, Some(options.clone()));
+            (trio.servers[at].config.seed, trio.servers[at].setup.options) = (1, options.clone());
             trio.start_empty(at);
+            // It stores its first generation.
+            trio.queue(at, Event::DeadlineReached);
             trio.run();
         }
         trio.deliver(&[0, 1, 2]);
@@ -271,7 +275,13 @@ fn nodes_with_equal_seeds_time_out_at_different_times() {
         let mut node = node(at, GroupKind::Plain);
         node.handle(Time::ZERO, opened());
         drain(&mut node);
-        node.deadline().expect("an election is due")
+        let mut now = Time::ZERO;
+        while node.status(GROUP).unwrap().role != Some(jetwake::command::Role::Candidate) {
+            (now, _) = node.deadline().expect("an election is due");
+            node.handle(now, Event::DeadlineReached);
+            drain(&mut node);
+        }
+        now
     });
     assert_eq!(std::collections::BTreeSet::from(deadlines).len(), 3);
 }
@@ -358,7 +368,6 @@ fn misuse_is_reported_and_changes_nothing() {
         (Event::Opened { group: absent, disk: Opened::default() }, Misuse::UnknownGroup(absent)),
         (applied(absent, 1), Misuse::UnknownGroup(absent)),
         (applied(group, 2), Misuse::NotDispatched { group, found, dispatched }),
-        (Event::ConfigurationLogged { group }, Misuse::AfterOpened(group)),
         (Event::Loaded { load, records: Vec::new() }, Misuse::UnknownLoad(load)),
         (
             Event::Stored { through: StoreId::new(1) },
@@ -373,6 +382,30 @@ fn misuse_is_reported_and_changes_nothing() {
     assert_eq!(trio.node(0).status(group), before);
     trio.deliver(&[0, 1]);
     assert!(matches!(trio.outcome(id), Some(Ok(Success::Readable { .. }))));
+}
+
+#[test]
+fn a_group_halts_if_its_disk_claims_generations_and_sends_none() {
+    for kind in [GroupKind::Plain, GroupKind::Meta(Default::default())] {
+        let mut node = Node::start(Time::ZERO, config(&NAMES, kind), &Default::default()).unwrap();
+        node.handle(Time::ZERO, opened());
+        let report = Report::Misuse(Misuse::NoGenerations(GROUP));
+        assert!(drain(&mut node).contains(&Command::Report { group: None, report }));
+        let halted = node.status(GROUP).unwrap().aside.expect("the group has halted");
+        assert!(halted.contains("Setup::disk.generations"), "{halted}");
+        let id = jetwake::RequestId::new(1);
+        node.handle(Time::ZERO, Event::Submit { id, group: GROUP, request: BARRIER });
+        let is_refusal =
+            |command: &Command| matches!(command, Command::Outcome { outcome: Err(_), .. });
+        assert!(drain(&mut node).iter().any(is_refusal));
+    }
+}
+
+#[test]
+fn an_empty_disk_claims_nothing_by_default() {
+    let mut node = node(0, GroupKind::Plain);
+    node.handle(Time::ZERO, Event::Opened { group: GROUP, disk: Opened::default() });
+    assert_eq!(node.status(GROUP).unwrap().standing, jetwake::event::RecoveryStatus::Unknown);
 }
 
 #[test]

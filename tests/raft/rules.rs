@@ -14,9 +14,9 @@ use jetwake::wire::{ConsumerConfig, EntryKind, MessageDelete, StreamConfig, Sync
 use jetwake_sim::lone::{Append, Lone, LoneDisk, Message, config};
 
 use crate::common::{
-    MEMBERS, after, await_campaign, commit, follower, follower_without_options, json, last, lead,
-    leader, member, member_of, member_with, millis, peer, plain_member, record, record_bytes,
-    refusals, seconds, stream, wait_out_doubts,
+    MEMBERS, after, await_campaign, commit, follower, json, last, lead, leader, member, member_of,
+    member_with, millis, peer, plain_member, record, record_bytes, refusals, seconds,
+    shared_follower, stream, wait_out_doubts,
 };
 
 #[test]
@@ -190,7 +190,7 @@ fn a_record_that_is_applied_in_part_is_committed() {
 #[test]
 fn a_candidate_goes_on_to_no_other_term_before_its_own_vote_is_on_disk() {
     // A census would add messages and deadlines.
-    let mut node = follower_without_options(1, 1);
+    let mut node = shared_follower(1, 1);
     node.hold_writes();
     await_campaign(&mut node);
     let (term, timers) = (node.status().term, node.config().timers.clone());
@@ -434,7 +434,7 @@ fn one_by_one(kind: GroupKind, proposals_waiting: u64) -> Lone {
     let mut config = config(&MEMBERS, kind);
     config.limits.append_entries_in_flight = 1;
     config.limits.proposals_waiting = ByteCount::new(proposals_waiting);
-    let mut node = Lone::start(config, LoneDisk::default());
+    let mut node = crate::common::start_shared(config, LoneDisk::default());
     lead(&mut node, "n2");
     node
 }

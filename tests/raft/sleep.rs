@@ -6,7 +6,6 @@ use jetwake::command::{Answer, Command, Role};
 use jetwake::config::GroupKind;
 use jetwake::event::{Damage, Event, Failure, Request, Routed};
 use jetwake::ids::{GroupId, Term};
-use jetwake::options::Options;
 use jetwake::raft::{Health, Status};
 use jetwake::time::{Duration, Time};
 
@@ -25,6 +24,8 @@ struct Links {
     /// The nodes whose messages are lost, with no connection closing.
     silent: BTreeSet<usize>,
     loses_pulses: bool,
+    /// A node that neither sends nor takes pulses, like a nats-server.
+    without_pulses: Option<usize>,
     pulses: u64,
     others: u64,
     fsync: Duration,
@@ -49,7 +50,8 @@ impl Hooks for Links {
         from.take_if(|_| cluster.anonymous);
         let is_pulse = subject.as_bytes().starts_with(b"$JSC.PULSE.");
         *if is_pulse { &mut cluster.pulses } else { &mut cluster.others } += 1;
-        let is_lost = is_pulse && cluster.loses_pulses;
+        let lacks_pulses = cluster.without_pulses.is_some_and(|at| at == sender || at == to);
+        let is_lost = is_pulse && (cluster.loses_pulses || lacks_pulses);
         if !is_lost && !cluster.silent.contains(&sender) {
             let arrival = cluster.free[sender][to].max(cluster.now) + cluster.per_message;
             cluster.free[sender][to] = arrival;
@@ -63,16 +65,16 @@ fn groups() -> impl Iterator<Item = GroupId> {
 }
 
 impl Cluster {
-    /// Three idle nodes, of which the first `watching` watch their peers.
-    fn idle(watching: usize, anonymous: bool) -> Self {
+    /// Three idle nodes.
+    fn idle(anonymous: bool) -> Self {
+        Self::started(Links { anonymous, ..Links::default() })
+    }
+
+    fn started(links: Links) -> Self {
         let mut cluster =
             Self::stopped(3, (0..GROUPS).map(|n| (format!("G{n}"), GroupKind::Plain)));
-        cluster.anonymous = anonymous;
+        *cluster = links;
         for at in 0..3 {
-            cluster.servers[at].options = Some(Options::recommended());
-            if at >= watching {
-                cluster.servers[at].setup = None;
-            }
             cluster.start_empty(at);
         }
         cluster.wait(seconds(30));
@@ -109,7 +111,7 @@ impl Cluster {
 #[test]
 fn idle_groups_send_nothing_and_report_recent_contact() {
     for anonymous in [false, true] {
-        let mut cluster = Cluster::idle(3, anonymous);
+        let mut cluster = Cluster::idle(anonymous);
         (cluster.pulses, cluster.others) = (0, 0);
         cluster.wait(seconds(60));
         assert!(cluster.sleeps());
@@ -136,7 +138,7 @@ fn idle_groups_send_nothing_and_report_recent_contact() {
 
 #[test]
 fn a_request_wakes_only_its_group_which_sleeps_again() {
-    let mut cluster = Cluster::idle(3, false);
+    let mut cluster = Cluster::idle(false);
     let (leader, terms) = (cluster.leader(FIRST).expect("a leader"), cluster.terms());
     for at in [leader, (leader + 1) % 3] {
         for request in [Routed::Barrier, Routed::Propose { entry: "entry".into() }] {
@@ -155,7 +157,7 @@ fn a_request_wakes_only_its_group_which_sleeps_again() {
 #[test]
 fn a_leader_that_hangs_is_replaced_in_about_two_seconds() {
     for (anonymous, busy) in [(false, false), (false, true), (true, false), (true, true)] {
-        let mut cluster = Cluster::idle(3, anonymous);
+        let mut cluster = Cluster::idle(anonymous);
         for _ in 0..if busy { 30 } else { 0 } {
             groups().for_each(|group| cluster.propose(group));
             cluster.wait(millis(10));
@@ -176,7 +178,7 @@ fn a_leader_that_hangs_is_replaced_in_about_two_seconds() {
 
 #[test]
 fn a_member_that_returns_catches_up_with_a_sleeping_group() {
-    let mut cluster = Cluster::idle(3, false);
+    let mut cluster = Cluster::idle(false);
     let leader = cluster.leader(FIRST).expect("a leader");
     let absent = (leader + 1) % 3;
     cluster.silent.insert(absent);
@@ -197,7 +199,7 @@ fn a_member_that_returns_catches_up_with_a_sleeping_group() {
 /// Fails if a restarted member pairs only at the next pulse, and so keeps the lease of the leader.
 #[test]
 fn a_leader_that_hangs_just_after_a_member_has_restarted_is_replaced_as_quickly() {
-    let mut cluster = Cluster::idle(3, false);
+    let mut cluster = Cluster::idle(false);
     let leader = cluster.leader(FIRST).expect("a leader");
     let restarted = (leader + 1) % 3;
     cluster.wait(millis(60));
@@ -214,7 +216,7 @@ fn a_leader_that_hangs_just_after_a_member_has_restarted_is_replaced_as_quickly(
 
 #[test]
 fn a_sleeping_leader_without_a_quorum_steps_down_and_confirms_no_read() {
-    let mut cluster = Cluster::idle(3, false);
+    let mut cluster = Cluster::idle(false);
     let leader = cluster.leader(FIRST).expect("a leader");
     let other = groups().skip(1).find(|group| cluster.leader(*group) == Some(leader));
     cluster.silent = (0..3).filter(|at| *at != leader).collect();
@@ -231,7 +233,7 @@ fn a_sleeping_leader_without_a_quorum_steps_down_and_confirms_no_read() {
 
 #[test]
 fn followers_wake_when_their_leader_halts_unheard() {
-    let mut cluster = Cluster::idle(3, false);
+    let mut cluster = Cluster::idle(false);
     let leader = cluster.leader(FIRST).expect("a leader");
     // The first pulses with the news are lost too.
     cluster.silent.insert(leader);
@@ -255,7 +257,7 @@ fn a_flood_or_a_slow_disk_causes_no_election() {
         ("full queues drop the pulses", false, |links| links.loses_pulses = true),
     ];
     for (case, anonymous, burden) in cases {
-        let mut cluster = Cluster::idle(3, anonymous);
+        let mut cluster = Cluster::idle(anonymous);
         let terms = cluster.terms();
         burden(&mut cluster);
         for _ in 0..600 {
@@ -268,7 +270,7 @@ fn a_flood_or_a_slow_disk_causes_no_election() {
 
 #[test]
 fn a_node_does_not_blame_its_own_stall_on_its_peers() {
-    let mut cluster = Cluster::idle(3, false);
+    let mut cluster = Cluster::idle(false);
     let terms = cluster.terms();
     cluster.now = cluster.now + seconds(3);
     cluster.handle(0, Event::DeadlineReached);
@@ -279,7 +281,7 @@ fn a_node_does_not_blame_its_own_stall_on_its_peers() {
 
 #[test]
 fn a_group_with_a_member_that_sends_no_pulses_stays_awake() {
-    let mut cluster = Cluster::idle(2, false);
+    let mut cluster = Cluster::started(Links { without_pulses: Some(2), ..Links::default() });
     let terms = cluster.terms();
     cluster.wait(seconds(30));
     assert!(groups().all(|group| (0..3).all(|at| !cluster.status(at, group).asleep)));

@@ -6,9 +6,7 @@ use jetwake::event::{RecoveryStatus, TermAndVote};
 use jetwake::ids::{PeerId, Term};
 use jetwake_sim::lone::{Append, LoneDisk};
 
-use crate::common::{
-    MEMBERS, after, follower, follower_without_options, last, lead, member, refusals,
-};
+use crate::common::{MEMBERS, after, follower, last, lead, member, refusals, shared_follower};
 
 /// How far a member goes towards a term that is too far ahead.
 const STEP: u64 = 1 << 31;
@@ -19,7 +17,7 @@ fn a_term_that_cannot_be_is_not_believed() {
     let far = (1 << 32) + 2;
     for term in [far, u64::MAX] {
         // With a census, the highest terms claim a rescue, which the member verifies instead.
-        let mut node = follower_without_options(2, 2);
+        let mut node = shared_follower(2, 2);
         node.ask_vote("n3", term, 1, 2);
         assert_eq!(
             node.status().term,

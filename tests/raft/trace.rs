@@ -50,7 +50,7 @@ impl Part {
         config.timers.heartbeat = Duration::from_millis(50);
         config.timers.election_min = Duration::from_millis(1500);
         config.timers.election_max = Duration::from_millis(3500);
-        let node = Lone::start(config, disk);
+        let node = crate::common::start_shared(config, disk);
         let (me, began) = (node.me(), node.now());
         let entries = format!("$NRG.AE.{group}");
         Self { node, me, began, entries, replies: replies.into(), said: Vec::new() }

@@ -190,6 +190,7 @@ fn a_run_of_deleted_messages_moves_the_end() {
 #[test]
 fn a_run_of_deleted_messages_that_does_not_follow_stops_the_stream() {
     let mut pair = Pair::plain();
+    crate::digests::with_others(&mut pair.one);
     three(&mut pair);
     let range = DeleteRange::new(Sequence::new(5), 2);
     pair.log.push_raw(EntryKind::Normal, &range.to_bytes());

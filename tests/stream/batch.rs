@@ -318,7 +318,6 @@ fn a_batch_with_a_lost_record_does_not_renumber_the_later_messages_of_an_only_re
         pair.log.split_after = Some(2);
         pair.batch("uuid", 6);
         assert_eq!(pair.publish("s.a", "later").commit_alone(), ack(7));
-        pair.two.enable_repairs();
         pair.two.stream.set_others(&[].into());
         pair.log.records[lost].1.entries = Default::default();
         pair.log.feed(&mut pair.two);

@@ -60,7 +60,7 @@ fn a_follower_catches_up_and_goes_on_with_the_log() {
     assert_same(&pair.one, &again);
     assert_eq!(pair.one.budget.total(), 0);
     assert!(!pair.one.stream.catchup_peers().any());
-    assert_eq!((again.stream.deadline(), pair.one.stream.deadline()), (None, None));
+    assert!(again.is_idle() && pair.one.is_idle());
 }
 
 #[test]

@@ -163,7 +163,7 @@ fn one_read_is_served_however_little_a_catchup_may_take() {
 }
 
 fn assert_served_no_longer(one: &Replica) {
-    assert_eq!((one.budget.total(), one.stream.deadline()), (0, None), "what it held is free");
+    assert_eq!((one.budget.total(), one.is_idle()), (0, true), "what it held is free");
     assert!(!one.stream.catchup_peers().any());
     assert!(one.reports.iter().any(|what| what.contains("28 bytes left")), "{:?}", one.reports);
 }
@@ -179,10 +179,7 @@ fn defect_42_who_has_a_full_disk_tells_who_serves_it_at_once() {
     pair.one.receive(&pair.two.sent.pop_front().expect("the server is told"));
     assert_served_no_longer(&pair.one);
     pair.two.release_syncs();
-    assert!(
-        pair.two.sent.is_empty() && pair.two.stream.deadline().is_none(),
-        "it has no more to say"
-    );
+    assert!(pair.two.sent.is_empty() && pair.two.is_idle(), "it has no more to say");
     assert_eq!(pair.two.stream.stopped(), Some("no space is left: store: 28 bytes left"));
     let progress = pair.two.stream.catchup(pair.two.now).expect("there was one");
     assert_eq!(progress.phase, "no space is left: store: 28 bytes left");
@@ -199,7 +196,7 @@ fn a_full_disk_that_cannot_be_reported_yet_is_reported_at_the_next_message() {
     );
     pair.two.with_stream(|stream, cx| stream.handle_failure(cx, &full()));
     pair.two.with_stream(|stream, cx| stream.handle_failure(cx, &full()));
-    assert!(pair.two.sent.is_empty() && pair.two.stream.deadline().is_some());
+    assert!(pair.two.sent.is_empty() && !pair.two.is_idle());
     let stranger = PeerId::from_name("n9");
     for sent in std::mem::take(&mut pair.one.sent) {
         pair.two.receive(&Sent { from: stranger, ..sent.clone() });
@@ -208,7 +205,7 @@ fn a_full_disk_that_cannot_be_reported_yet_is_reported_at_the_next_message() {
     assert_eq!(pair.two.sent.len(), 1, "it is said once");
     pair.one.receive(&pair.two.sent.pop_front().expect("the server is told"));
     assert_served_no_longer(&pair.one);
-    assert_eq!(pair.two.stream.deadline(), None);
+    assert!(pair.two.is_idle());
     assert_eq!(pair.two.kept(), kept, "nothing more is kept");
 }
 
@@ -217,7 +214,7 @@ fn a_server_that_sends_nothing_more_is_not_listened_to_for_ever() {
     let mut pair = served_in_small_steps();
     pair.two.with_stream(|stream, cx| stream.handle_failure(cx, &full()));
     assert_eq!(pair.two.wait(), pair.two.timers.catchup_start);
-    assert_eq!(pair.two.stream.deadline(), None);
+    assert!(pair.two.is_idle());
     pair.deliver();
     assert!(pair.two.sent.is_empty());
 }

@@ -261,7 +261,6 @@ fn a_sole_replica_serves_around_unreadable_messages_and_keeps_their_bytes() {
         if restarted {
             pair.one = pair.one.restart_alone();
         }
-        pair.one.enable_repairs();
         let (id, range) = (RequestId::new(1 << 40), (1, ByteCount::new(1 << 20)));
         pair.one.with_stream(|stream, cx| stream.read(cx, id, Sequence::new(first), range));
         assert!(pair.one.answer(1 << 40).starts_with("Messages"), "{}", pair.one.answer(1 << 40));

@@ -14,7 +14,6 @@ use jetwake::event::{Damage, LostMessages, StoreMark, StoredMessage};
 use jetwake::ids::{ByteCount, Index, PeerId, RequestId, Sequence, StoreId, Term};
 use jetwake::limits::Limits;
 use jetwake::memory;
-use jetwake::options::Options;
 use jetwake::stream::{Notice, Proposal, Stream};
 use jetwake::subject::{Kind, Subject, sync_ack_with};
 use jetwake::time::Duration;
@@ -283,16 +282,14 @@ impl Replica {
         self.answers.contains_key(&RequestId::new(id))
     }
 
-    pub(crate) fn enable_repairs(&mut self) {
-        let mut options = Options::default();
-        options.repair_logs = true;
-        self.pace.set_options(options);
+    /// Whether nothing is due before the expiry of its message ids.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.stream.deadline().is_none_or(|(_, wake)| wake == jetwake::node::Wake::Expiry)
     }
 
-    /// Restarts as the only member, with the option to repair.
+    /// Restarts as the only member.
     pub(crate) fn restart_alone(mut self) -> Self {
         let (me, config, mark) = (self.me, self.config.clone(), self.store.mark);
-        self.enable_repairs();
         self.with_stream(|stream, cx| {
             *stream = new_stream(me, config, cx);
             stream.open(cx, mark, None, false);

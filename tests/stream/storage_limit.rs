@@ -138,7 +138,9 @@ fn a_catchup_waits_until_the_other_streams_of_the_node_are_counted() {
     let other = StreamConfig::new("T", ["t".to_string()]);
     config.groups.push(GroupConfig { kind: GroupKind::Stream(other), ..config.groups[0].clone() });
     config.groups[0].name = GroupName::new("S-R3F-abcdefgh").expect("valid");
-    let (mut node, mut now) = (Node::new(config).expect("it works"), two.now);
+    let mut setup = jetwake::Setup::default();
+    setup.disk = jetwake::DiskFeatures::NONE;
+    let (mut node, mut now) = (Node::start(two.now, config, &setup).expect("it works"), two.now);
     // The first stream resumes its catchup. The second has the same 100 messages as the leader.
     for (group, store) in [(GroupId(0), &two.store), (GroupId(1), &one.store)] {
         let (store, only_adds) = (store.mark, store.only_adds.clone());

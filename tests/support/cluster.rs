@@ -12,11 +12,10 @@ use std::ops::{Deref, DerefMut};
 use jetwake::Setup;
 use jetwake::command::{Answer, Command, Destination};
 use jetwake::config::{Config, GroupConfig, GroupKind};
-use jetwake::event::{Event, Opened, Request};
+use jetwake::event::{Event, Opened, RecoveryStatus, Request};
 use jetwake::ids::{GroupId, GroupName, PeerId, RequestId};
 use jetwake::memory::MemoryDisk;
 use jetwake::node::Node;
-use jetwake::options::Options;
 use jetwake::time::{Duration, Time};
 use jetwake_sim::network::Subscriptions;
 
@@ -48,11 +47,8 @@ impl Hooks for () {}
 /// A node, if it runs, and what outlives it.
 pub(crate) struct Server {
     pub(crate) config: Config,
-    /// The argument of `Node::start`, by default the program's. With `None`, the node comes from
-    /// `Node::new`, as under the driver of an earlier release.
-    pub(crate) setup: Option<Setup>,
-    /// Replaces the setup's options.
-    pub(crate) options: Option<Options>,
+    /// The setup of its next node, by default the program's.
+    pub(crate) setup: Setup,
     /// The shards of its next node. `JETWAKE_THREADS` sets the default.
     pub(crate) shards: usize,
     pub(crate) peer: PeerId,
@@ -110,8 +106,7 @@ impl<H: Hooks + Default> Cluster<H> {
             let groups = groups.clone();
             Server {
                 config: Config { name: name.clone(), domain, seed, limits, timers, groups },
-                setup: Some(Setup::default()),
-                options: None,
+                setup: Setup::default(),
                 shards: std::env::var("JETWAKE_THREADS")
                     .map_or(1, |it| it.parse().expect("a number")),
                 peer: PeerId::from_name(name),
@@ -151,20 +146,9 @@ impl<H: Hooks> Cluster<H> {
     /// Creates a server's node. Its groups are not open yet.
     pub(crate) fn create_node(&mut self, at: usize) {
         let server = &mut self.servers[at];
-        if let Some(mut setup) = server.setup.clone() {
-            setup.options = server.options.clone().unwrap_or(setup.options);
-            setup.sharding.count = server.shards;
-            let node = Node::start(self.now, server.config.clone(), &setup);
-            server.node = Some(node.expect("a valid configuration"));
-            return;
-        }
-        let node =
-            server.node.insert(Node::new(server.config.clone()).expect("a valid configuration"));
-        if server.shards > 1 {
-            node.handle(self.now, Event::Shards(jetwake::options::Sharding::new(server.shards)));
-        }
-        let options = server.options.clone().map(Box::new);
-        self.ready.extend(options.map(|options| (at, Event::Options(options))));
+        server.setup.sharding.count = server.shards;
+        let node = Node::start(self.now, server.config.clone(), &server.setup);
+        server.node = Some(node.expect("a valid configuration"));
     }
 
     /// Opens a new node's groups with the contents of its disk.
@@ -180,9 +164,11 @@ impl<H: Hooks> Cluster<H> {
         self.create_node(at);
         let Server { config, disk, .. } = &mut self.servers[at];
         *disk = MemoryDisk::new();
+        self.ready.push_back((at, Event::Generations(disk.generations())));
         for (group, config) in (0..).map(GroupId).zip(&config.groups) {
             disk.open(group, &config.name);
-            self.ready.push_back((at, Event::Opened { group, disk: Opened::default() }));
+            let disk = Opened { standing: RecoveryStatus::Whole, ..Opened::default() };
+            self.ready.push_back((at, Event::Opened { group, disk }));
         }
     }
 

@@ -79,7 +79,8 @@ pub(crate) fn new_stream(me: PeerId, config: StreamConfig, cx: &mut Context<'_>)
 impl<D: Driver> Replica<D> {
     /// Creates a replica whose stream is not open yet.
     pub(crate) fn closed(me: PeerId, config: StreamConfig, limits: Limits, driver: D) -> Self {
-        let (timers, mut pace, batches, notices) = Default::default();
+        let (timers, batches, notices) = Default::default();
+        let mut pace = Pace::new(jetwake::Options::default(), jetwake::DiskFeatures::NONE);
         let (now, mut random, mut out) =
             (Time::from_nanos(1_000_000_000_000), Random::new(5), Outbox::new());
         let mut budget = Budget::new(64 << 20, 64 << 20);

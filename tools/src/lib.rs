@@ -8,6 +8,8 @@ pub mod decode;
 pub mod demo;
 #[cfg(feature = "nats")]
 mod moving;
+#[cfg(feature = "nats")]
+pub mod nats_client;
 pub mod replay;
 #[cfg(feature = "nats")]
 pub mod shadow;

@@ -10,7 +10,6 @@ use jetwake::event::{Event, Opened, Request};
 use jetwake::ids::{GroupId, GroupName, PeerId, RequestId, WriteId};
 use jetwake::limits::{Limits, Timers};
 use jetwake::node::Node;
-use jetwake::options::Options;
 use jetwake::subject::Subject;
 use jetwake::time::Time;
 
@@ -73,11 +72,13 @@ impl ThreeNodes {
                 timers: Timers::default(),
                 groups: vec![group.clone()],
             };
-            let mut node = Node::new(config).expect("the configuration is sound");
-            let mut options = Options::default();
-            options.one_way_commits = true;
-            node.handle(Time::ZERO, Event::Options(Box::new(options)));
-            node.handle(Time::ZERO, Event::Opened { group: GROUP, disk: Opened::default() });
+            let mut setup = jetwake::Setup::default();
+            setup.disk = jetwake::DiskFeatures::NONE;
+            let mut node =
+                Node::start(Time::ZERO, config, &setup).expect("the configuration is sound");
+            let disk =
+                Opened { standing: jetwake::event::RecoveryStatus::Whole, ..Opened::default() };
+            node.handle(Time::ZERO, Event::Opened { group: GROUP, disk });
             Server { peer: PeerId::from_name(name), node, handed: Handed::default() }
         };
         let nodes: Vec<_> = (1..).zip(&names).map(server).collect();

@@ -79,7 +79,11 @@ impl Cluster for ThreeReplicas {
         let peers = ["n1", "n2", "n3"].map(PeerId::from_name);
         let members = peers.map(|peer| {
             let config = Config::new(GroupName::new("G").expect("a valid name"), peer, &peers, 1);
-            let replica = Replica::start(Time::ZERO, config, Opened::default());
+            let replica = Replica::start(
+                Time::ZERO,
+                config,
+                Opened { standing: jetwake::event::RecoveryStatus::Whole, ..Opened::default() },
+            );
             let replica = replica.expect("the defaults are valid");
             Member { peer, replica, inbox: VecDeque::new(), handed: Handed::default() }
         });

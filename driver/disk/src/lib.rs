@@ -232,8 +232,9 @@ pub struct Disk {
     bypass: Arc<Bypass>,
     /// See [`separate_memory`](Self::separate_memory).
     memory: Option<(MemoryLane, MemoryStorage)>,
-    /// See [`keep_generations`](Self::keep_generations).
-    generations: Option<Worker<Bytes>>,
+    generations: Worker<Bytes>,
+    /// See [`generations`](Self::generations).
+    found_generations: Bytes,
     report: Report,
     log_fsyncs: FsyncHook,
     store_fsyncs: FsyncHook,
@@ -344,6 +345,7 @@ impl Disk {
         let volume = volume(key.as_ref().map(DataKey::cipher));
         data_dir::remove_legacy_files(dir.path());
         files::restrict_all(dir.path());
+        let (generations_file, found_generations) = generations::GenerationsFile::open(dir.path())?;
 
         let report: Report = Arc::new(report);
         let (log_fsyncs, store_fsyncs) = (FsyncHook::default(), FsyncHook::default());
@@ -411,6 +413,11 @@ impl Disk {
                 pool.work(|job| assistant.attempt(job), &*report);
             })?);
         }
+        let (lock, of_generations) = (dir.clone(), report.clone());
+        let generations = Worker::start("disk-generation", channel(), move |queue| {
+            generations_file.run(&queue, &of_generations);
+            drop(lock);
+        })?;
         let disk = Self {
             writer,
             chores,
@@ -420,7 +427,8 @@ impl Disk {
             engine: shared,
             bypass,
             memory: None,
-            generations: None,
+            generations,
+            found_generations,
             report,
             log_fsyncs,
             store_fsyncs,
@@ -452,20 +460,9 @@ impl Disk {
         Ok(())
     }
 
-    /// Performs [`Command::StoreGenerations`] from now on, and returns the record for
-    /// [`Event::Generations`].
-    ///
-    /// # Errors
-    /// [`DiskError::Io`] if the file cannot be read. A corrupt one counts as empty.
-    pub fn keep_generations(&mut self) -> Result<Bytes, DiskError> {
-        let (file, record) = generations::GenerationsFile::open(self._dir.path())?;
-        let lock = self._dir.clone();
-        let report = self.report.clone();
-        self.generations = Some(Worker::start("disk-generation", channel(), move |queue| {
-            file.run(&queue, &report);
-            drop(lock);
-        })?);
-        Ok(record)
+    /// The record for [`Event::Generations`], as it was when the disk opened. A corrupt one is empty.
+    pub fn generations(&self) -> Bytes {
+        self.found_generations.clone()
     }
 
     /// Queues a disk command without blocking. Its result arrives through `report`.
@@ -518,9 +515,9 @@ impl Disk {
     }
 
     fn queue(&self, command: Command) -> Option<Command> {
-        if let (Command::StoreGenerations(record), Some(worker)) = (&command, &self.generations) {
-            worker.submit(record.clone());
-            worker.wake();
+        if let Command::StoreGenerations(record) = command {
+            self.generations.submit(record);
+            self.generations.wake();
             return None;
         }
         // `has_ended` reports a thread that has panicked.
@@ -579,7 +576,7 @@ impl Disk {
             || self.readers.iter().any(Worker::has_ended)
             || self.housekeeper.has_ended()
             || self.freer.has_ended()
-            || self.generations.as_ref().is_some_and(Worker::has_ended)
+            || self.generations.has_ended()
             || self.memory.as_ref().is_some_and(|(_, storage)| storage.worker.has_ended())
     }
 
@@ -596,8 +593,7 @@ impl Disk {
         }
         has_finished &= self.housekeeper.finish_within(left(has_finished));
         has_finished &= self.freer.finish_within(left(has_finished));
-        self.generations.as_mut().is_none_or(|it| it.finish_within(left(has_finished)))
-            && has_finished
+        self.generations.finish_within(left(has_finished)) && has_finished
     }
 
     /// Waits until all queued commands are complete and reported, and unlocks the directory.

@@ -330,7 +330,10 @@ mod tests {
         }];
         let (domain, limits, timers) = Default::default();
         let config = Config { name: "n1".into(), domain, seed: 1, limits, timers, groups };
-        let status = Node::new(config).unwrap().status(GroupId(0)).unwrap();
+        let status = Node::start(jetwake::Time::ZERO, config, &jetwake::Setup::default())
+            .unwrap()
+            .status(GroupId(0))
+            .unwrap();
         let (address, mut probes) = start().await;
         tokio::spawn(async move {
             for round in 0.. {

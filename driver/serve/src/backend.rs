@@ -9,6 +9,7 @@ use std::time::Duration;
 use jetwake::event::ClientEvent;
 use jetwake_net::transport::Transport;
 use jetwake_net::transport::routes::{Handover, Routes};
+use jetwake_tokio::embed::JetStreamHandle;
 use jetwake_tokio::monitor::{Inspector, Monitor};
 use jetwake_tokio::server::{Extension, Reloader};
 use jetwake_tokio::settings::ServerConfig;
@@ -33,6 +34,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(crate) struct Backend {
     pub(crate) node: Option<(Reloader, Inspector)>,
+    pub(crate) jetstream: Option<JetStreamHandle>,
     pub(crate) routes_only: Option<RoutesOnly>,
     /// The source of the routes, until a task serves them.
     routes: Option<Routes>,
@@ -163,13 +165,20 @@ impl Backend {
                 shared.guests.admit_during(node).await.unwrap_or_else(|error| own.fail(error));
             })
         };
-        let (thread, (reloader, routes)) = Thread::start("node", reports, run).await?;
+        let (thread, StartedNode { reloader, jetstream, routes }) =
+            Thread::start("node", reports, run).await?;
         let limit = Instant::now() + READY_TIMEOUT;
         while routes.is_none() && !inspector.is_ready().await && Instant::now() < limit {
             sleep(Duration::from_millis(1)).await;
         }
         let node = Some((reloader, inspector));
-        Ok(Self { node, routes, thread: Some(thread), ..Self::default() })
+        Ok(Self {
+            node,
+            jetstream: Some(jetstream),
+            routes,
+            thread: Some(thread),
+            ..Self::default()
+        })
     }
 
     /// Keeps a route to each other server, on the thread for connections. It takes over those of a predecessor.
@@ -192,7 +201,7 @@ impl Backend {
 
     /// Hands over the node's groups, and waits until its port and directory are free. The open routes stay.
     pub(crate) async fn stop(&mut self, shared: &Shared) {
-        (self.node, self.routes_only) = (None, None);
+        (self.node, self.jetstream, self.routes_only) = (None, None, None);
         if let Some(thread) = self.thread.take() {
             thread.stop().await;
         }
@@ -201,6 +210,13 @@ impl Backend {
             state.router.forget_node();
         });
     }
+}
+
+/// What a node's thread sends once the node has started.
+struct StartedNode {
+    reloader: Reloader,
+    jetstream: JetStreamHandle,
+    routes: Option<Routes>,
 }
 
 struct NodeParts {
@@ -216,7 +232,7 @@ impl NodeParts {
     async fn run(
         self,
         errands: Option<Errands>,
-        started: Started<(Reloader, Option<Routes>)>,
+        started: Started<StartedNode>,
         mut stop: oneshot::Receiver<()>,
     ) -> Result<(), ServeError> {
         let Self { config, link, monitor, in_memory, domain } = self;
@@ -241,7 +257,8 @@ impl NodeParts {
                 if let Some(errands) = errands {
                     server.commit_with(move |commit| errands.commit(commit));
                 }
-                let _ = started.send(Ok((server.reloader(), routes)));
+                let (reloader, jetstream) = (server.reloader(), server.jetstream());
+                let _ = started.send(Ok(StartedNode { reloader, jetstream, routes }));
                 server.run(async { _ = stop.await }).await?;
             }
             Err(error) => _ = started.send(Err(error.into())),

@@ -21,7 +21,7 @@ use jetwake_router::{AccountSubjects, Limits, Role};
 use jetwake_tokio::disk::{KeySources, owner};
 use jetwake_tokio::memory_budget::MemoryBudget;
 use jetwake_tokio::settings::{
-    Account, DEFAULT_CLUSTER, JetStream, RawSettings, ServerConfig, Sources,
+    Account, DEFAULT_CLUSTER, JetStream, RawSettings, ServerConfig, read_keys, resolve_path,
 };
 
 pub(crate) use self::access::{ClientTls, Credentials, Login};
@@ -494,21 +494,20 @@ impl Config {
         let Some(jetstream) = &self.jetstream else { return Ok(None) };
         // The logs name their only member, so the node keeps the name with which it began.
         let owner = self.data_dir().filter(|_| self.is_standalone()).and_then(|dir| owner(&dir));
-        let mut sources = Sources::default();
-        sources.overrides = RawSettings {
+        let dir = self.data_dir().unwrap_or_else(|| "memory".into());
+        let settings = RawSettings {
             name: Some(owner.unwrap_or_else(|| self.server_name.clone())),
             cluster: Some(self.cluster_name().into()),
             listen: Some("127.0.0.1:0".into()),
-            dir: Some(self.data_dir().unwrap_or_else(|| "memory".into())),
+            dir: Some(resolve_path("dir", Path::new(""), &dir)?),
             insecure_plaintext: true,
             seed: self.node.seed,
             timers: self.node.timers.clone(),
             limits: self.node.limits.clone(),
             ..RawSettings::default()
         };
-        (sources.jetstream, sources.joins) = (true, jetstream.joins && !is_clustered);
-        sources.encryption.clone_from(&self.encryption);
-        let mut config = sources.load()?;
+        let mut config = ServerConfig::from(settings.without_streams()?);
+        config.encryption = self.encryption.as_ref().map(read_keys).transpose()?;
         if is_clustered {
             self.add_cluster(&mut config)?;
         }

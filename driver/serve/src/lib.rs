@@ -62,6 +62,7 @@ pub use jetwake_router::{
     ResponseType, Role, Rules, SharingKind,
 };
 pub use jetwake_tokio::disk::KeySources;
+pub use jetwake_tokio::embed::{ConsumerHandle, HandleError, JetStreamHandle, StreamHandle};
 pub use jetwake_tokio::settings::{Account, JetStream};
 pub use server::Server;
 

@@ -43,12 +43,8 @@ impl RoutesOnly {
     async fn start(config: &Config) -> Result<(Transport, mpsc::Receiver<Inbound>), ServeError> {
         let (name, listen, seed) =
             (config.server_name.clone(), config.route_listen()?.clone(), randomness::draw());
-        let own = Card {
-            name: name.clone(),
-            process: Some(seed),
-            address: listen.clone(),
-            ..Card::default()
-        };
+        let own =
+            Card { name: name.clone(), process: seed, address: listen.clone(), ..Card::default() };
         // The server has no directory, so it learns its cluster again at each start.
         let store = Arc::new(|_: &_| Ok(()));
         let start = Start { formation: Formation::new(own), routing: config.routing()?, store };

@@ -9,6 +9,7 @@ use std::time::Duration;
 use data_encoding::BASE32_NOPAD;
 use jetwake_net::randomness;
 use jetwake_router::{Connection, ConnectionId, Identity, Leaf, Router};
+use jetwake_tokio::embed::JetStreamHandle;
 use jetwake_tokio::monitor::Monitor;
 use jetwake_tokio::open_files;
 use tokio::runtime::{Handle, Runtime};
@@ -223,6 +224,39 @@ impl Server {
     pub fn leaf_url(&self) -> Option<String> {
         let has_tls = self.shared.gate().leaves.standard.as_ref()?.tls.is_some();
         Some(local_url(if has_tls { "tls" } else { "nats" }, self.addresses.leaves?))
+    }
+
+    /// The handle that creates, publishes to and consumes the streams of the global account, without a
+    /// connection or a login. It shares the streams and consumers with that account's NATS clients.
+    ///
+    /// Returns `None` while JetStream is off. A handle ends when the server stops or turns JetStream off.
+    ///
+    /// ```
+    /// use jetwake::wire::{AckPolicy, ConsumerConfig, StreamConfig};
+    /// use jetwake_serve::{Config, Server};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    /// let server = Server::start(Config::in_memory()).await?;
+    /// let jetstream = server.jetstream().ok_or("JetStream is off")?;
+    /// jetstream.create_stream(&StreamConfig::new("JOBS", ["jobs.>".into()])).await?;
+    /// let config = ConsumerConfig {
+    ///     durable_name: "worker".into(),
+    ///     ack_policy: AckPolicy::Explicit,
+    ///     ..ConsumerConfig::default()
+    /// };
+    /// let worker = jetstream.create_consumer("JOBS", &config).await?;
+    ///
+    /// let client = async_nats::connect(server.url()).await?;
+    /// client.request("jobs.resize", "cat.png".into()).await?;
+    /// let delivery = worker.receive().await?;
+    /// assert_eq!(delivery.message.payload, "cat.png");
+    /// worker.ack(&delivery).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn jetstream(&self) -> Option<JetStreamHandle> {
+        self.backend.jetstream.clone()
     }
 
     /// Moves the clients to other servers: stops accepting, hands over the leadership of its groups,

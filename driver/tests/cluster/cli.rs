@@ -329,3 +329,17 @@ fn follow_prints_each_message_once_while_nodes_die() {
     endless.signal(Signal::INT);
     endless.ends_well();
 }
+
+/// Fails if `pub` and `get --follow` give up on a stream while its cluster restarts.
+#[test]
+fn a_server_that_restarts_without_a_quorum_does_not_deny_its_streams() {
+    let mut cluster = Cluster::start();
+    cluster.store("one");
+    (0..3).for_each(|node| cluster.kill(node));
+    cluster.run(0);
+    // The server opens the stream by itself if it waits long enough for a leader.
+    match cluster.output(&["get", "ORDERS"], Some(0)) {
+        Ok(read) => assert_eq!(read, "1 orders.new one\n"),
+        Err(error) => assert_contains(error, "(10008)"),
+    }
+}

@@ -10,11 +10,11 @@ use jetwake::event::Request;
 use jetwake::ids::Index;
 use jetwake::machine::{RestoreError, StateMachine};
 use jetwake::wire::{AckPolicy, ApiError, ConsumerConfig, StreamConfig};
-use jetwake_driver::embed::{
+use jetwake_tokio::embed::{
     Builder, ConsumerHandle, GroupHandle, HandleError, JetStreamHandle, MachineHandle,
 };
-use jetwake_driver::server::Server;
-use jetwake_driver::settings::{JetStream, RawSettings, ServerConfig, Settings};
+use jetwake_tokio::server::Server;
+use jetwake_tokio::settings::{JetStream, RawSettings, ServerConfig, Settings};
 use tokio::task::JoinHandle;
 
 use crate::support::{

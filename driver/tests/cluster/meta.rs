@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use jetwake::event::Request;
-use jetwake_driver::client::{Access, Client, ClientError, META_GROUP};
-use jetwake_driver::transport::tls::{Security, TlsFiles};
+use jetwake_tokio::client::{Access, Client, ClientError, META_GROUP};
+use jetwake_tokio::transport::tls::{Security, TlsFiles};
 use serde_json::{Value, json};
 
 use crate::rig::{Cluster, stream_config};

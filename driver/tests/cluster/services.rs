@@ -10,11 +10,11 @@ use jetwake::event::{Event, Request};
 use jetwake::ids::{GroupName, Index};
 use jetwake::machine::{DurableMachine, ExportedParts, MachineError, SessionId, Sessions};
 use jetwake::memory::MemoryDisk;
-use jetwake_driver::embed::{
+use jetwake_tokio::embed::{
     Builder, GroupHandle, GroupPlacement, GroupStatus, Groups, HandleError, Network, Replica,
 };
-use jetwake_driver::runtime::Storage;
-use jetwake_driver::settings::ServerConfig;
+use jetwake_tokio::runtime::Storage;
+use jetwake_tokio::settings::ServerConfig;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
@@ -225,7 +225,7 @@ impl Database {
         self.0.lock().unwrap()
     }
 
-    fn add_to(&self, builder: &mut Builder) -> jetwake_driver::embed::MachineHandle<Self> {
+    fn add_to(&self, builder: &mut Builder) -> jetwake_tokio::embed::MachineHandle<Self> {
         let database = self.clone();
         builder.machine_on_thread("count", |_| Ok(database)).unwrap()
     }
@@ -612,7 +612,19 @@ impl Network for Channels {
 
 struct Memory(MemoryDisk, mpsc::UnboundedSender<Event>);
 
+impl Memory {
+    fn new(report: mpsc::UnboundedSender<Event>) -> Self {
+        let disk = MemoryDisk::new();
+        report.send(Event::Generations(disk.generations())).unwrap();
+        Self(disk, report)
+    }
+}
+
 impl Storage for Memory {
+    fn features(&self) -> jetwake::DiskFeatures {
+        jetwake::DiskFeatures::ALL
+    }
+
     fn perform(&mut self, command: Command) {
         assert!(self.0.perform(command).is_none());
         std::iter::from_fn(|| self.0.poll()).for_each(|event| drop(self.1.send(event)));
@@ -629,7 +641,7 @@ async fn the_handles_work_on_an_applications_own_transport_and_storage() {
         let kind = builder.kind("tape", |_| Ok(Tape::default())).unwrap();
         all.push((builder.machine("tape", Tape::default()).unwrap(), kind));
         let (report, events) = mpsc::unbounded_channel();
-        let server = builder.start_with_storage(Memory(MemoryDisk::new(), report), events).await;
+        let server = builder.start_with_storage(Memory::new(report), events).await;
         tokio::spawn(server.unwrap().run(std::future::pending()));
         assert_contains(input.receive("n9", "?".into()).await.unwrap_err(), "malformed message");
         tokio::spawn(async move {
@@ -670,7 +682,7 @@ async fn an_embedded_server_has_monitoring_and_a_trace_on_either_storage() {
         };
         if has_own_storage {
             let (report, events) = mpsc::unbounded_channel();
-            let server = builder.start_with_storage(Memory(MemoryDisk::new(), report), events);
+            let server = builder.start_with_storage(Memory::new(report), events);
             // An application may start it on another task.
             tokio::spawn(server).await.unwrap().unwrap().run(used).await.unwrap();
         } else {

@@ -8,9 +8,9 @@ use jetwake::event::Request;
 use jetwake::ids::Sequence;
 use jetwake::limits::{Limits, Timers};
 use jetwake::wire::StreamConfig;
-use jetwake_driver::client::Client;
-use jetwake_driver::server::Server;
-use jetwake_driver::settings::{RawSettings, ServerConfig, Settings};
+use jetwake_tokio::client::Client;
+use jetwake_tokio::server::Server;
+use jetwake_tokio::settings::{ServerConfig, Settings};
 use serde_json::{Value, json};
 
 use crate::support::{assert_contains, connect_to_node, ensure, eventually, tempdir};
@@ -110,9 +110,7 @@ fn invalid_options_are_refused_by_name() {
 fn jetstream_and_the_system_login_have_short_and_long_forms() {
     let read = |text: &str| {
         let (dir, path) = write(&format!("{SERVER}{text}"));
-        ServerConfig::load(Some(&path), Default::default(), &[])
-            .map(|config| (dir, config))
-            .map_err(|error| error.to_string())
+        ServerConfig::read(&path).map(|config| (dir, config)).map_err(|error| error.to_string())
     };
     let (_, short) =
         read("jetstream = true\nnats_system = 'nats://a'").expect("no stream is needed");
@@ -167,13 +165,8 @@ fn a_file_of_the_first_release_yields_the_same_stream() {
             num_replicas: 7,
             ..StreamConfig::new("S", [">".into()])
         };
-        let old = RawSettings::read(&path).and_then(Settings::try_from).expect("valid");
-        assert_eq!(first_stream(&old), expected);
         assert_eq!(first_stream(&ServerConfig::read(&path).expect("valid").settings), expected);
     }
-    let (_dir, path) = write(&format!("{SERVER}{STREAM}max_age = '1d'"));
-    let error = RawSettings::read(&path).expect_err("it would drop max_age").to_string();
-    assert!(error.contains("stream[0].max_age: ") && error.contains("ServerConfig"), "{error}");
 }
 
 #[test]
@@ -188,9 +181,9 @@ fn a_json_file_is_a_stream() {
     let keyed = read(&format!("{SERVER}[[stream]]\nfile = 'j.json'\nmax_msgs = 3")).expect("valid");
     assert_eq!(first_stream(&keyed), StreamConfig { max_msgs: 3, ..expected.clone() });
     let load = |json: &str| {
-        let (_dir, path) = write(json);
-        let flags = toml::from_str(SERVER).expect("valid");
-        ServerConfig::load(Some(&path), flags, &[]).map_err(|error| error.to_string())
+        let (dir, path) = write(&format!("{SERVER}[[stream]]\nfile = 'own.json'"));
+        std::fs::write(dir.path().join("own.json"), json).unwrap();
+        ServerConfig::read(&path).map_err(|error| error.to_string())
     };
     let info = load(&format!("\u{feff} {{\"config\": {JSON}, \"state\": {{}}}}")).expect("valid");
     assert_eq!(first_stream(&info.settings), expected);
@@ -428,4 +421,15 @@ fn the_manual_has_the_right_defaults_and_units() {
         first_stream(&read(example.expect("an example")).expect("valid")).max_bytes,
         10 << 30
     );
+}
+
+#[test]
+fn the_settings_of_the_leaf_mode_name_their_replacement() {
+    for (text, field) in [
+        ("nats_leaf = 'nats://hub'", "nats_leaf"),
+        ("[jetstream.accounts.A]", "jetstream.accounts"),
+    ] {
+        let error = read(&format!("{SERVER}{text}")).expect_err(text).to_string();
+        assert!(error.contains(field) && error.contains("from-node.md"), "{error}");
+    }
 }

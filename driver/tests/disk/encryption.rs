@@ -5,7 +5,7 @@ use std::path::Path;
 
 use jetwake::command::StoreChange;
 use jetwake::wire::{ConfigureStream, StoreCompression};
-use jetwake_driver::disk::{Disk, Encryption};
+use jetwake_tokio::disk::{Disk, Encryption};
 
 use crate::rig::{A, Rig, mark, names, record};
 use crate::support::{Run, assert_contains, jetwake, tempdir, tree, wait_for};

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use jetwake::command::LogChange;
 use jetwake::event::{Damage, Damaged, Event, Failure, TermAndVote};
 use jetwake::ids::{Index, Term};
-use jetwake_driver::disk::{Disk, Encryption};
+use jetwake_tokio::disk::{Disk, Encryption};
 use rustix::process::Signal;
 
 use crate::rig::{A, B, Rig, names, record};

@@ -179,7 +179,7 @@ fn a_group_that_is_set_aside_is_empty_and_its_files_keep_the_data() {
     }
     rig.fill(A, 1, 2);
     rig.reopen().check(A, 1, 2);
-    let mut kept = jetwake_driver::disk::check::check(dir.path(), None).unwrap().contents;
+    let mut kept = jetwake_tokio::disk::check::check(dir.path(), None).unwrap().contents;
     kept.retain(|line| line.contains(".aside-"));
     assert!(kept.len() == 3 && kept.iter().all(|line| line.contains("3 messages")), "{kept:?}");
 }

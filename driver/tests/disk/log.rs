@@ -4,7 +4,7 @@ use bytes::Bytes;
 use jetwake::command::LogChange;
 use jetwake::event::{Event, Failure, Opened, SnapshotFound, TermAndVote};
 use jetwake::ids::{GroupName, Index, PeerId, Term};
-use jetwake_driver::disk::{Disk, DiskError};
+use jetwake_tokio::disk::{Disk, DiskError};
 
 use crate::groups::blank;
 use crate::rig::{A, B, Rig, names, record};

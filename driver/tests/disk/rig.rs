@@ -9,7 +9,7 @@ use bytes::Bytes;
 use jetwake::command::{Command, LogChange, Place, RepairRange, StoreChange};
 use jetwake::event::{Event, Opened, StoreMark, StoredMessage};
 use jetwake::ids::{ByteCount, GroupId, GroupName, Index, LoadId, Sequence, StoreId, WriteId};
-use jetwake_driver::disk::Disk;
+use jetwake_tokio::disk::Disk;
 
 use crate::support::{open_disk, tempdir, tree};
 

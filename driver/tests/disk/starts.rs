@@ -8,8 +8,8 @@ use bytes::Bytes;
 use jetwake::command::LogChange;
 use jetwake::event::{Damaged, RecoveryStatus, TermAndVote};
 use jetwake::ids::{Index, Term};
-use jetwake_driver::disk::check::check;
-use jetwake_driver::disk::{Disk, DiskError, Owner};
+use jetwake_tokio::disk::check::check;
+use jetwake_tokio::disk::{Disk, DiskError, Owner};
 
 use crate::rig::{A, B, Rig, copy, names, record};
 use crate::support::{assert_contains, remove_parity, segments, tempdir, tree};

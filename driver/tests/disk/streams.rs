@@ -11,11 +11,10 @@ use jetwake::config::{GroupConfig, GroupKind};
 use jetwake::event::{Damaged, Event, Request};
 use jetwake::ids::{RequestId, Sequence};
 use jetwake::node::Node;
-use jetwake::options::Options;
 use jetwake::status::Role;
 use jetwake::time::Time;
 use jetwake::wire::StreamConfig;
-use jetwake_driver::disk::{Disk, usage};
+use jetwake_tokio::disk::{Disk, usage};
 
 use crate::rig::{A, names};
 use crate::support::{
@@ -49,13 +48,13 @@ impl Member {
         let config = StreamConfig::new("S", ["s".to_owned(), "s.*".to_owned()]);
         let kind = GroupKind::Stream(StreamConfig { allow_msg_ttl: true, ..config });
         let groups = vec![GroupConfig { name, members: vec!["n1".into()], kind }];
-        let node = Node::new(core_config("n1", groups)).unwrap();
         let (now, corrupt) = (Time::ZERO + Duration::from_secs(1), Vec::new());
+        let mut setup = jetwake::Setup::default();
+        setup.disk = jetwake::DiskFeatures::NONE;
+        (setup.disk.erases, setup.disk.summaries) = (true, read_summaries);
+        let node = Node::start(now, core_config("n1", groups), &setup).unwrap();
         let mut member =
             Self { node, now, disk, events, requests: 0, answer: None, read: 0, corrupt };
-        let mut options = Options::default();
-        (options.erase_messages, options.read_summaries) = (true, read_summaries);
-        member.handle(Event::Options(Box::new(options)));
         member.handle(Event::Opened { group: A, disk: opened.remove(0) });
         member.run_until(|member| {
             let status = member.node.status(A).unwrap();

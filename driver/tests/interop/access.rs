@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jetwake_driver::transport::nats::NatsAccess;
+use jetwake_tokio::transport::nats::NatsAccess;
 use serde_json::Value;
 use tokio::time::sleep;
 
@@ -28,7 +28,9 @@ async fn is_admitted(bed: &Bed, login: &str) {
     let nodes = Nodes::stopped(bed, login, "").run_all();
     let access = format!("servers = {:?}\n{login}", bed.urls());
     let access: NatsAccess = toml::from_str(&access).expect("valid settings");
-    let client = access.connect("test", |_| {}).await.expect("the server admits it");
+    let client = jetwake_tools::nats_client::connect(&access, "test", |_| {})
+        .await
+        .expect("the server admits it");
     nodes.leader(&client, "ORDERS").await;
     assert_eq!(publish(&client, "orders.new", "one").await.expect("an ack")["seq"], 1);
 }

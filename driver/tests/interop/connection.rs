@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use jetwake::command::ClientCommand;
 use jetwake::event::{ClientEvent, ClientMessage};
-use jetwake_driver::transport::nats::{NatsAccess, Service};
-use jetwake_driver::transport::{Bounds, Transport, TransportSettings};
+use jetwake_tokio::transport::nats::{NatsAccess, Service};
+use jetwake_tokio::transport::{Bounds, Transport, TransportSettings};
 use rustix::process::Signal;
 use tokio::time::timeout;
 
@@ -54,7 +54,8 @@ impl Link {
                 Some(event) => return event,
                 None => {
                     self.transport.flush_clients();
-                    let ready = timeout(PATIENCE, self.transport.clients_ready(self.backlog)).await;
+                    let ready =
+                        timeout(PATIENCE, self.transport.clients_ready(&[self.backlog])).await;
                     ready.unwrap_or_else(|_| panic!("{:?}", self.transport.nats_problem()));
                     self.events
                         .extend(self.transport.client_events(self.backlog).unwrap_or_default());
@@ -166,7 +167,7 @@ async fn a_paused_connection_survives_the_servers_pings_and_loses_nothing() {
     (0..2000_u32).for_each(|number| client.publish(b"s", b"", &number.to_le_bytes().repeat(256)));
     client.flush();
     link.backlog = u64::MAX;
-    let paused = timeout(Duration::from_millis(500), link.transport.clients_ready(u64::MAX));
+    let paused = timeout(Duration::from_millis(500), link.transport.clients_ready(&[u64::MAX]));
     assert!(paused.await.is_err(), "a high backlog pauses input");
     // The pause ends by itself, later than the server would give up on its PINGs.
     for number in 0..2000_u32 {

@@ -10,7 +10,7 @@ use async_nats::jetstream::{self, AckKind, Context, kv, object_store};
 use async_nats::{Client, RequestErrorKind};
 use futures_util::StreamExt;
 use jetwake::ids::GroupName;
-use jetwake_driver::disk::Disk;
+use jetwake_tokio::disk::Disk;
 use serde_json::json;
 use tokio::io::AsyncReadExt;
 

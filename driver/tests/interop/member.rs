@@ -16,7 +16,7 @@ use jetwake::node::Node;
 use jetwake::raft::Status;
 use jetwake::subject::{Kind, Subject};
 use jetwake::wire::VoteResponse;
-use jetwake_driver::clock::Clock;
+use jetwake_tokio::clock::Clock;
 use tokio::task::JoinHandle;
 
 use super::bed::{ELECTION_MAX, ELECTION_MIN, HEARTBEAT, name};
@@ -153,9 +153,12 @@ impl Listener {
         let mut config = core_config(own_name, groups.iter().map(plain).collect());
         (config.timers.election_min, config.timers.election_max) = (ELECTION_MIN, ELECTION_MAX);
         config.timers.heartbeat = HEARTBEAT;
+        let (mut setup, clock) = (jetwake::Setup::default(), Clock::start());
+        let ids = (0..).map(GroupId).take(groups.len());
+        setup.shared.extend(ids.map(|group| jetwake::node::SharedGroup { group, sync: None }));
         let mut state = State {
-            node: Node::new(config).expect("a valid configuration"),
-            clock: Clock::start(),
+            node: Node::start(clock.now(), config, &setup).expect("a valid configuration"),
+            clock,
             disk: MemoryDisk::new(),
             groups: groups.clone(),
             interest: BTreeSet::new(),
@@ -168,6 +171,7 @@ impl Listener {
             refusals: VecDeque::new(),
             outcome: None,
         };
+        state.handle(Event::Generations(state.disk.generations()));
         for (group, name) in (0..).map(GroupId).zip(&groups) {
             let mut disk = state.disk.open(group, name);
             if voice == Voice::Mute {

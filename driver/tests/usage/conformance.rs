@@ -6,8 +6,8 @@ use jetwake::Setup;
 use jetwake::command::Command;
 use jetwake::event::{Event, Opened};
 use jetwake::ids::GroupName;
-use jetwake_driver::disk::Disk;
 use jetwake_sim::conformance::{DiskUnderTest, check};
+use jetwake_tokio::disk::Disk;
 use tempfile::TempDir;
 
 use crate::support::{PATIENCE, env_number, open_disk, tempdir};
@@ -43,9 +43,11 @@ impl DiskUnderTest for Directory {
     }
 
     fn setup(&mut self) -> Option<Setup> {
-        let mut setup = Setup::default();
-        setup.generations = Some(self.running.as_mut()?.0.keep_generations().unwrap());
-        Some(setup)
+        Some(Setup::default())
+    }
+
+    fn generations(&mut self) -> jetwake::bytes::Bytes {
+        self.running.as_ref().unwrap().0.generations()
     }
 }
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use crate::support::{
-    PROGRAM, Ports, Process, Processes, Run, assert_contains, certify, connect_to_node, golden,
-    jetwake, node_name, tempdir, utf8, wait_for,
+    PROGRAM, Ports, Process, Processes, Run, assert_contains, certify, connect_to_node, jetwake,
+    node_name, tempdir, utf8, wait_for,
 };
 
 const PLAINTEXT: &str = "--insecure-plaintext";
@@ -183,13 +183,6 @@ fn a_server_ends_with_its_parent_and_on_signals() {
         assert_eq!(server.process(0).line(), None);
         assert_eq!(server.process_mut(0).exit_code(), Some(0));
     }
-}
-
-#[test]
-fn a_trace_of_the_first_release_replays_although_its_texts_were_reworded() {
-    let printed = jetwake(&["replay"]).arg(golden("first-release.trace")).run().succeeds();
-    let expected = "31 events, 45 commands: all match the trace, apart from 1 step(s)";
-    assert!(printed.starts_with(expected), "{printed}");
 }
 
 #[test]

@@ -8,13 +8,13 @@ use jetwake::command::{Answer, Destination};
 use jetwake::event::Request;
 use jetwake::ids::{PeerId, Sequence};
 use jetwake::subject::Subject;
-use jetwake_driver::client::{Access, Client, NodeAddress};
-use jetwake_driver::clock::Clock;
-use jetwake_driver::transport::body::{Hello, Role, decode_one};
-use jetwake_driver::transport::certificates::{Authority, CertificateError};
-use jetwake_driver::transport::frame::{self, Kind};
-use jetwake_driver::transport::tls::{Security, TlsFiles};
-use jetwake_driver::transport::{
+use jetwake_tokio::client::{Access, Client, NodeAddress};
+use jetwake_tokio::clock::Clock;
+use jetwake_tokio::transport::body::{Hello, Role, decode_one};
+use jetwake_tokio::transport::certificates::{Authority, CertificateError};
+use jetwake_tokio::transport::frame::{self, Kind};
+use jetwake_tokio::transport::tls::{Security, TlsFiles};
+use jetwake_tokio::transport::{
     Bounds, Inbound, Rights, Transport, TransportError, TransportSettings,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

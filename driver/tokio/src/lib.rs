@@ -3,7 +3,7 @@
 //!
 //! To replicate a state machine or streams in your program, begin with [`embed`]. The other modules are its parts.
 //!
-//! A server from a settings file, as `jetwake node --config` runs it:
+//! A server from a settings file:
 //!
 //! ```no_run
 //! use jetwake_tokio::server::Server;
@@ -25,7 +25,6 @@
 //! | [`runtime`] | the event loop, for an assembly of your own |
 //! | [`client`] | [`Publisher`](client::publisher::Publisher) publishes and follows the leader; [`Client`](client::Client) talks to one node |
 //! | [`disk`], [`transport`], [`clock`] | the parts that the event loop drives |
-//! | [`trace_file`] | records a run for replay |
 
 pub mod clock;
 pub mod embed;
@@ -36,7 +35,7 @@ pub mod open_files;
 pub mod runtime;
 pub mod server;
 pub mod settings;
-pub mod trace_file;
+mod trace_file;
 
 pub use jetwake;
 pub use jetwake_disk as disk;

@@ -1,9 +1,6 @@
 //! The event loop: waits for the network, the disk and timers, passes events to the node, and
 //! performs its commands.
 //!
-//! [`Server`](crate::server::Server) builds a [`Runtime`] from settings. Build one yourself to use
-//! your own [`Storage`] or [`Observer`].
-//!
 //! Each iteration (a *turn*) passes all ready input to the node, up to a limit, and then performs
 //! all resulting commands. This batches I/O: a turn's messages to one peer share a frame, as do its
 //! responses to one client, and its writes share an fsync. A turn waits only for its shards. Network and disk
@@ -24,14 +21,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jetwake::command::{Answer, Command, Destination, Report, Role};
+use jetwake::command::{Answer, Command, Destination, Report};
 use jetwake::event::{ClientEvent, Event, Opened, Request};
 use jetwake::ids::{GroupId, PeerId, RequestId};
 use jetwake::node::addresses::Addresses;
 use jetwake::node::names::{Kind, Names};
 use jetwake::node::requests::route;
 use jetwake::node::{Node, health};
-use jetwake::options::{ClientOptions, Options};
+use jetwake::options::{ClientOptions, DiskFeatures, Options};
 use jetwake::subject::Subject;
 use jetwake::time::Time;
 use jetwake::wire::StorageType;
@@ -48,6 +45,7 @@ use crate::disk::{Disk, LoneCommit};
 use crate::embed::Hub;
 use crate::monitor::Monitor;
 use crate::text::printable;
+use crate::trace_file::TraceFile;
 use crate::transport::body::PeerMessage;
 use crate::transport::{ClientRequest, Inbound, Interest, Requester, Transport};
 use jetwake::ledger::Holdings;
@@ -90,54 +88,19 @@ pub(crate) fn serve_only_handles(options: &mut Options) -> Option<Event> {
     })
 }
 
-/// Adds the options for the transport's NATS clients to a node's first events, unless they have some.
-fn add_client_options(transport: &Transport, events: &mut Vec<Event>) {
-    let (clients, mut connected) = (transport.client_options(), None);
-    if clients.is_some() && !events.iter().any(|event| matches!(event, Event::Options(_))) {
-        events.insert(0, Event::Options(Box::default()));
-    }
-    for event in &mut *events {
-        if let Event::Options(options) = event {
-            options.clients = options.clients.take().or_else(|| clients.clone());
-            connected = connected.or(serve_only_handles(options));
-        }
-    }
-    events.extend(connected);
-}
-
-/// Extracts the node's role from a report, and whether it knows a leader.
-const fn role_in(report: &Report) -> Option<(Role, bool)> {
-    match report {
-        Report::Role { role, leader, .. } => Some((*role, leader.is_some())),
-        // A halted member acts like a follower with a leader: it leaves clients to the other nodes.
-        Report::StoodAside(_) => Some((Role::Follower, true)),
-        _ => None,
-    }
-}
-
 /// Performs the node's disk commands. [`Disk`] is the standard implementation.
 ///
-/// Results are sent as events on the `disk` channel of [`Runtime::run`].
+/// It sends its results on the channel that
+/// [`start_with_storage`](crate::embed::Builder::start_with_storage) takes.
 pub trait Storage {
-    /// Starts a `Write`, `Load`, `LoadSnapshot`, `Store`, `SyncStore` or `Read` command. If the node
-    /// has a meta group, also `OpenGroup`, `CloseGroup` and `EraseGroup`, and after
-    /// [`Event::PageIndexes`] also `Page`, after [`Event::RecoverGroups`] `SetAside`, and after
-    /// [`Event::Generations`] the commands that it names. `ReadSummaries` needs
-    /// [`Options::read_summaries`](jetwake::Options::read_summaries). Must not block.
+    /// The optional commands that it performs. With [`generations`](DiskFeatures::generations), its first
+    /// event must be [`Event::Generations`].
+    fn features(&self) -> DiskFeatures;
+
+    /// Starts a command: `OpenGroup`, `Write`, `Load`, `LoadSnapshot`, `Store`, `SyncStore`, `Read`, or one
+    /// of its [features](Self::features). If the node has a meta group, also `CloseGroup` and `EraseGroup`.
+    /// Must not block.
     fn perform(&mut self, command: Command);
-
-    /// Whether the storage performs [`Command::SetAside`], which a rescue needs. If so,
-    /// [`start_with_storage`](crate::embed::Builder::start_with_storage) sends
-    /// [`Event::RecoverGroups`].
-    fn sets_aside(&self) -> bool {
-        false
-    }
-
-    /// Whether the storage performs [`Command::ReadSummaries`], with which a stream starts faster.
-    /// Otherwise [`start_with_storage`](crate::embed::Builder::start_with_storage) has it read whole messages.
-    fn reads_summaries(&self) -> bool {
-        false
-    }
 
     /// Called after the last command of each turn. An implementation that batches commands can
     /// submit its batch here.
@@ -163,12 +126,8 @@ impl Storage for Disk {
         }
     }
 
-    fn sets_aside(&self) -> bool {
-        true
-    }
-
-    fn reads_summaries(&self) -> bool {
-        true
+    fn features(&self) -> DiskFeatures {
+        DiskFeatures::ALL
     }
 
     fn turn_ends(&mut self) {
@@ -178,17 +137,6 @@ impl Storage for Disk {
     fn has_ended(&self) -> bool {
         Self::has_ended(self)
     }
-}
-
-/// Observes every event and command of a node, in order.
-/// [`TraceFile`](crate::trace_file::TraceFile) uses this to record a trace.
-pub trait Observer {
-    /// Called before the node handles an event.
-    fn event(&mut self, now: Time, event: &Event);
-    /// Called for each command of the node, before it is performed.
-    fn command(&mut self, command: &Command);
-    /// Called when the node has no more commands until its next event.
-    fn drained(&mut self);
 }
 
 /// The reason why the event loop ended before it was stopped.
@@ -207,13 +155,13 @@ pub enum RuntimeError {
 }
 
 /// The event loop of one node, with its clock, transport and storage.
-pub struct Runtime<S> {
+pub(crate) struct Runtime<S> {
     node: Node,
     threads: threads::Threads,
     clock: Clock,
     transport: Transport,
     storage: S,
-    observer: Option<Box<dyn Observer + Send>>,
+    observer: Option<TraceFile>,
     interest: Interest,
     requests: OpenRequests,
     names: Names,
@@ -240,31 +188,15 @@ pub struct Runtime<S> {
 impl<S: Storage> Runtime<S> {
     /// Assembles the event loop and initializes the node. The storage must already be open.
     ///
-    /// The node first handles `initial_events` (see
-    /// [`Settings::assigned`](crate::settings::Settings::assigned)), and then `opened`: the stored
-    /// state of each group, in the order of the node's configuration.
-    pub fn new(
-        node: Node,
-        clock: Clock,
-        transport: Transport,
-        storage: S,
-        mut initial_events: Vec<Event>,
-        opened: Vec<Opened>,
-        observer: Option<Box<dyn Observer + Send>>,
-    ) -> Self {
-        add_client_options(&transport, &mut initial_events);
-        let start = (initial_events, opened);
-        Self::with_hub(node, clock, transport, storage, start, observer, Hub::default())
-    }
-
-    /// Like [`new`](Self::new), with the state machines of the node's plain groups.
-    pub(crate) fn with_hub(
+    /// The node first handles `initial_events`, and then `opened`: the stored state of each group, in the
+    /// order of the node's configuration. `hub` has the state machines of its plain groups.
+    pub(crate) fn new(
         node: Node,
         clock: Clock,
         transport: Transport,
         storage: S,
         (initial_events, opened): (Vec<Event>, Vec<Opened>),
-        observer: Option<Box<dyn Observer + Send>>,
+        observer: Option<TraceFile>,
         hub: Hub,
     ) -> Self {
         let names = Names::new(&node);
@@ -314,7 +246,7 @@ impl<S: Storage> Runtime<S> {
     /// # Errors
     /// [`RuntimeError`] if the storage or the transport has stopped, or the settings conflict with
     /// a created stream.
-    pub async fn run(
+    pub(crate) async fn run(
         mut self,
         mut inbound: mpsc::Receiver<Inbound>,
         mut disk: mpsc::UnboundedReceiver<Event>,
@@ -365,7 +297,7 @@ impl<S: Storage> Runtime<S> {
                         return Err(RuntimeError::Transport);
                     }
                 }
-                () = self.transport.accounts_ready(&backlogs) => {}
+                () = self.transport.clients_ready(&backlogs) => {}
                 () = self.hub.called() => {}
                 next @ Some(_) = async { self.monitor.as_mut()?.probes.recv().await } => probe = next,
                 () = &mut timer => {}
@@ -605,11 +537,6 @@ impl<S: Storage> Runtime<S> {
                     self.conflict = Some(why);
                 }
                 Command::Report { group, report } => {
-                    if let (Some(group), Some((role, has_leader))) = (group, role_in(&report))
-                        && let Some(stream) = self.names.stream(group)
-                    {
-                        self.transport.note_role(stream, role, has_leader);
-                    }
                     if let Report::Refused { .. } = report {
                         self.transport.counters().messages_refused.add(1);
                         match self.throttle.admit(now) {
@@ -690,16 +617,13 @@ mod tests {
     use crate::transport::tls::Security;
     use crate::transport::{Bounds, PeerTransport, TransportSettings};
 
-    /// Fails if a leader whose disk failed keeps answering clients beside its successor.
-    #[test]
-    fn a_halted_member_leaves_clients_to_the_others() {
-        let aside = Report::StoodAside("a write failed".into());
-        assert_eq!(role_in(&aside), Some((Role::Follower, true)));
-    }
-
     struct Ended;
 
     impl Storage for Ended {
+        fn features(&self) -> DiskFeatures {
+            DiskFeatures::NONE
+        }
+
         fn perform(&mut self, _: Command) {}
 
         fn has_ended(&self) -> bool {
@@ -723,11 +647,12 @@ mod tests {
             bounds: Bounds::default(),
             seed: 1,
         };
-        let node = Node::new(config).expect("a node without groups");
+        let node = Node::start(Time::ZERO, config, &jetwake::Setup::default())
+            .expect("a node without groups");
         let (transport, inbound) = Transport::start(settings).await.expect("a free port");
         let (_happened, disk) = mpsc::unbounded_channel();
-        let (clock, none) = (Clock::start(), Vec::new());
-        let runtime = Runtime::new(node, clock, transport, Ended, none, Vec::new(), None);
+        let (clock, start) = (Clock::start(), (Vec::new(), Vec::new()));
+        let runtime = Runtime::new(node, clock, transport, Ended, start, None, Hub::default());
         let run = runtime.run(inbound, disk, std::future::pending());
         let ended = tokio::time::timeout(Duration::from_secs(10), run).await;
         assert!(matches!(ended, Ok(Err(RuntimeError::Disk))), "{ended:?}");

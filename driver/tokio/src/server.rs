@@ -1,6 +1,6 @@
 //! Assembles a node from its settings: the core, the disk, the transport and the event loop.
 //!
-//! A server that can reload its peers and certificates, as `jetwake node` does on SIGHUP:
+//! A server that can reload its peers and certificates:
 //!
 //! ```no_run
 //! use jetwake_tokio::server::Server;
@@ -31,6 +31,7 @@ use jetwake::event::{Event, Opened};
 use jetwake::ids::{ByteCount, GroupId, GroupName, PeerId};
 use jetwake::memory::MemoryDisk;
 use jetwake::node::{Node, Setup};
+use jetwake::trace::Start;
 use jetwake::wire::StorageType;
 use jetwake_net::Compiled;
 use thiserror::Error;
@@ -44,7 +45,7 @@ use crate::embed::{Hub, JetStreamHandle, StreamHandle};
 use crate::memory_budget::{MemoryBudget, PROCESS_BYTES};
 use crate::monitor::{About, Monitor};
 use crate::runtime::lone_commits::Committer;
-use crate::runtime::{Observer, Runtime, RuntimeError, Storage};
+use crate::runtime::{Runtime, RuntimeError, Storage};
 use crate::settings::{ServerConfig, Settings};
 use crate::trace_file::TraceFile;
 use crate::transport::PeerTransport;
@@ -209,10 +210,12 @@ impl Server {
         }
     }
 
-    /// Runs the node until `stop` completes; see [`Runtime::run`].
+    /// Runs the node until `stop` completes, and then transfers the leadership of the groups that it
+    /// leads. Dropping the future instead stops the node abruptly, like a crash.
     ///
     /// # Errors
-    /// Those of [`Runtime::run`].
+    /// [`RuntimeError`] if the storage or the transport has stopped, or the settings conflict with
+    /// a created stream.
     pub async fn run(self, stop: impl Future<Output = ()>) -> Result<(), RuntimeError> {
         let (stopping, stopped) = oneshot::channel();
         let mut running = self.run_until(stopped);
@@ -243,7 +246,7 @@ impl<S: Storage> StorageServer<S> {
         if let Err(error) = check_certificate(server, &security) {
             tracing::error!(target: LOG, "the peers will refuse this node: {error}");
         }
-        server.check_accounts(attach.is_some())?;
+        server.check_accounts()?;
         let shards = crate::runtime::threads::shard_count(server.threads)?;
         let budget = MemoryBudget::find(server.max_memory)?;
         let mut config = server.core(seed)?;
@@ -253,10 +256,9 @@ impl<S: Storage> StorageServer<S> {
             config.limits = limits.map_err(TransportError::from)?;
         }
         // The node starts last, but invalid settings must leave the disk untouched.
-        Node::new(config.clone()).map_err(|error| settings.name_field(error))?;
-        let create = |path: PathBuf| {
-            TraceFile::create(&path, &config).map_err(|why| StartError::Trace { path, why })
-        };
+        config.validate().map_err(|error| settings.name_field(error))?;
+        let create =
+            |path: PathBuf| TraceFile::create(&path).map_err(|why| StartError::Trace { path, why });
         let mut observer = server.trace.clone().map(create).transpose()?;
         let names: Vec<GroupName> = config.groups.iter().map(|group| group.name.clone()).collect();
         let mut transport = settings.transport(security, seed);
@@ -288,23 +290,18 @@ impl<S: Storage> StorageServer<S> {
         };
         let discovery = forming::start(server, &mut opened)?;
         let (mut transport, inbound) = Transport::start_with(transport, discovery).await?;
-        if let Some(service) = server.service() {
-            transport.serve_nats(service, server.nats_leaf.is_some()).await?;
+        if let Some(service) = settings.client_service() {
+            transport.connect_nats_clients(service.clone()).await?;
         }
         let has_listener = attach.is_some();
         attach.into_iter().for_each(|attach| attach(&mut transport));
-        for (name, access) in server.account_connections() {
-            let connected = transport.serve_nats_account(name, access).await;
-            connected
-                .inspect_err(|_| tracing::error!(target: LOG, "account {name} cannot connect"))?;
-        }
         if let Some((access, monitor)) = server.nats_system.clone().zip(monitor.as_ref()) {
             let connected = monitor.inspector().serve_system_account(&mut transport, access).await;
             connected
                 .inspect_err(|_| tracing::error!(target: LOG, "nats_system cannot connect"))?;
         }
         let address = transport.address();
-        let ((mut setup, events), clock) =
+        let ((mut setup, mut events), clock) =
             (server.setup(transport.client_options()), Clock::start());
         let offered = setup.options.server.as_ref().filter(|_| matches!(disk, Backend::Disk(_)));
         let capacity = offered.map(|it| capacity::CapacityWatch::start(server, it, weak.clone()));
@@ -321,17 +318,14 @@ impl<S: Storage> StorageServer<S> {
         if shards > 1 && server.jetstream.is_some() {
             tracing::info!(target: LOG, "streams run in {shards} shards");
         }
-        setup.resident_messages =
-            resident_messages().or(setup.resident_messages).filter(|_| !in_memory);
-        if let Backend::Disk(disk) = &mut disk {
-            setup.generations = Some(disk.keep_generations()?);
-            setup.cuts_streams = true;
+        if let Some(resident) = resident_messages() {
+            setup.options.resident_messages = resident;
+        }
+        setup.disk = disk.features();
+        if let Backend::Disk(disk) = &disk {
+            events.insert(0, Event::Generations(disk.generations()));
         }
         if let Backend::Own(own) = &mut disk {
-            // Earlier releases sent no such commands, so a storage may not know them.
-            (setup.sets_aside, setup.erases_ranges, setup.resident_messages) =
-                (own.sets_aside(), false, None);
-            setup.options.read_summaries &= own.reads_summaries();
             for (group, name) in
                 (0..).map(GroupId).zip(config.groups.iter().map(|it| it.name.clone()))
             {
@@ -340,12 +334,11 @@ impl<S: Storage> StorageServer<S> {
         }
         let now = clock.now();
         if let Some(observer) = &mut observer {
-            setup.events(&config).iter().for_each(|event| observer.event(now, event));
+            observer.start(Start { now, config: config.clone(), setup: setup.clone() });
         }
         let node = Node::start(now, config, &setup)?;
-        let observer = observer.map(|trace| Box::new(trace) as _);
         let mut runtime =
-            Runtime::with_hub(node, clock, transport, disk, (events, opened), observer, hub);
+            Runtime::new(node, clock, transport, disk, (events, opened), observer, hub);
         runtime.monitor = monitor;
         Ok(Self { runtime, inbound, disk: disk_events, events: weak, address, reloader })
     }
@@ -363,7 +356,7 @@ impl<S: Storage> StorageServer<S> {
     /// Runs the node until `stop` completes.
     ///
     /// # Errors
-    /// Those of [`Runtime::run`].
+    /// Those of [`Server::run`].
     pub async fn run(self, stop: impl Future<Output = ()>) -> Result<(), RuntimeError> {
         self.runtime.run(self.inbound, self.disk, stop).await
     }
@@ -394,7 +387,10 @@ fn apply_budget(setup: &mut Setup, budget: Option<MemoryBudget>) {
 fn about(server: &ServerConfig) -> About {
     let settings = &server.settings;
     let host = settings.listen.rsplit_once(':').map_or("", |(host, _)| host).into();
-    let domain = server.service().and_then(|it| it.access.domain).unwrap_or_default();
+    let domain = settings
+        .client_service()
+        .and_then(|service| service.access.domain.clone())
+        .unwrap_or_default();
     let tags = server.jetstream.iter().flat_map(|it| it.tags.clone()).collect();
     let (name, cluster) = (settings.name.clone(), settings.cluster.clone());
     let store_dir = settings.dir.display().to_string();

@@ -1,25 +1,23 @@
-//! A node's settings, from a TOML file, from flags or from code.
+//! A node's settings, from a TOML file or from code.
 //!
 //! Most applications call [`ServerConfig::read`], which reads and validates every option of a file.
 //! To configure a node in code, fill in a [`RawSettings`], which has the basic stream options, and
-//! validate it with `Settings::try_from`. [`Sources`] combines both; the file has the lower
-//! precedence.
+//! validate it with `Settings::try_from`.
 //!
-//! Every error names the file or flag, the field, the value found and the value expected.
+//! Every error names the file, the field, the value found and the value expected.
 //! `docs/configuration.md` lists all keys.
 
 mod accounts;
 mod capacity;
-mod compat;
 mod error;
 mod file;
 mod groups;
 mod jetstream;
 mod limits;
+#[cfg(feature = "nats")]
 mod nats_clients;
 mod paths;
 mod server_config;
-mod sources;
 mod stream;
 mod transport;
 mod units;
@@ -33,6 +31,7 @@ use jetwake::config::{Config, GroupConfig, GroupKind};
 use jetwake::event::{Event, Request};
 use jetwake::ids::{GroupId, GroupName, PeerId};
 use jetwake::limits::{Limits, Timers};
+use jetwake::node::SharedGroup;
 use jetwake::subject::Subject;
 use serde::{Deserialize, Serialize};
 
@@ -45,18 +44,18 @@ use crate::transport::tls::{Security, TlsFiles, can_be_certified};
 use crate::transport::{Bounds, PeerTransport, TransportSettings};
 
 pub use accounts::Account;
-#[doc(hidden)]
-pub use compat::{Given, GivenStream, GivenTransport};
 pub use error::SettingsError;
 use error::invalid_field;
+use file::SettingsFile;
 pub use jetstream::JetStream;
 #[doc(hidden)]
 pub use paths::resolve_path;
 pub use server_config::ServerConfig;
-pub use sources::Sources;
 pub use stream::RawStream;
 use stream::Stream;
 pub use transport::RawTransport;
+#[doc(hidden)]
+pub use validate::read_keys;
 
 /// The default cluster name.
 pub const DEFAULT_CLUSTER: &str = "jetwake";
@@ -129,45 +128,6 @@ impl From<Span> for String {
     }
 }
 
-impl RawSettings {
-    /// Fills unset fields from `other`. Peers, timers and limits are merged by key, and `self`
-    /// wins. The streams of `other` are used only if `self` has none.
-    #[must_use]
-    pub fn or(mut self, other: Self) -> Self {
-        let mut peers = other.peers;
-        peers.append(&mut self.peers);
-        let mut timers = other.timers;
-        timers.append(&mut self.timers);
-        let mut limits = other.limits;
-        limits.extend(self.limits);
-        // `tls` and `insecure_plaintext` are one choice, so both come from the same source.
-        let chosen = self.tls.is_some() || self.insecure_plaintext;
-        let (tls, insecure_plaintext) = if chosen {
-            (self.tls, self.insecure_plaintext)
-        } else {
-            (other.tls, other.insecure_plaintext)
-        };
-        Self {
-            name: self.name.or(other.name),
-            cluster: self.cluster.or(other.cluster),
-            listen: self.listen.or(other.listen),
-            dir: self.dir.or(other.dir),
-            seed: self.seed.or(other.seed),
-            peers,
-            streams: if self.streams.is_empty() { other.streams } else { self.streams },
-            transport: self.transport.or(other.transport),
-            #[cfg(feature = "nats")]
-            nats: self.nats.or(other.nats),
-            #[cfg(feature = "nats")]
-            nats_clients: self.nats_clients.or(other.nats_clients),
-            tls,
-            insecure_plaintext,
-            timers,
-            limits,
-        }
-    }
-}
-
 /// A node's complete and validated settings.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -207,7 +167,12 @@ impl TryFrom<RawSettings> for Settings {
 
     fn try_from(mut raw: RawSettings) -> Result<Self, SettingsError> {
         let streams = Stream::take_all(&mut raw);
-        Ok(Sources { overrides: raw, streams, ..Sources::default() }.validate()?.settings)
+        let is_idle = streams.is_empty();
+        let settings = raw.with_streams(&streams)?;
+        if is_idle {
+            return invalid_field("stream", "missing, expected at least one stream");
+        }
+        Ok(settings)
     }
 }
 
@@ -266,7 +231,7 @@ impl RawSettings {
 
 impl Settings {
     /// The service on a client connection, which only the `nats` feature can configure.
-    fn client_service(&self) -> Option<&Service> {
+    pub(crate) fn client_service(&self) -> Option<&Service> {
         #[cfg(feature = "nats")]
         return self.nats_clients.as_ref();
         #[cfg(not(feature = "nats"))]
@@ -286,25 +251,25 @@ impl Settings {
         }
     }
 
-    /// The events that the node must handle before [`Event::Opened`]; see
-    /// [`Runtime::new`](crate::runtime::Runtime::new).
-    pub fn assigned(&self) -> Vec<Event> {
-        let mut events = vec![Event::ServersNamed(self.peers.keys().cloned().collect())];
-        for (group, config) in (0..).map(GroupId).zip(&self.groups) {
-            match (self.catchups.get(&config.name), &config.kind) {
-                (Some(sync), _) => events.push(Event::Assigned { group, sync: sync.clone() }),
-                // Its members are jetwake nodes, each with its own settings.
-                (None, GroupKind::Stream(_) | GroupKind::Plain) => {
-                    events.push(Event::SelfManaged { group })
-                }
-                _ => {}
-            }
-            if self.observes {
-                let request = Request::Observe { observer: true };
-                events.push(Event::Request { id: OWN_REQUEST, group, request });
-            }
-        }
-        events
+    /// The groups that may have nats-servers as members.
+    pub(crate) fn shared_groups(&self) -> Vec<SharedGroup> {
+        let shared = |(group, config): (GroupId, &GroupConfig)| {
+            let sync = self.catchups.get(&config.name).cloned();
+            let has_settings = matches!(config.kind, GroupKind::Stream(_) | GroupKind::Plain);
+            (sync.is_some() || !has_settings).then_some(SharedGroup { group, sync })
+        };
+        (0..).map(GroupId).zip(&self.groups).filter_map(shared).collect()
+    }
+
+    /// The events that the node must handle before [`Event::Opened`].
+    pub(crate) fn first_events(&self) -> Vec<Event> {
+        let observe = |(group, _)| {
+            let request = Request::Observe { observer: true };
+            Event::Request { id: OWN_REQUEST, group, request }
+        };
+        let observed = (0..).map(GroupId).zip(&self.groups).filter(|_| self.observes);
+        let names = Event::ServersNamed(self.peers.keys().cloned().collect());
+        [names].into_iter().chain(observed.map(observe)).collect()
     }
 
     /// Builds the transport's settings, with limits derived from the core's.
@@ -449,7 +414,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("node.toml");
         std::fs::write(&path, text).expect("a file in it");
-        let settings = RawSettings::read(&path).and_then(Settings::try_from);
+        let settings = ServerConfig::read(&path).map(|config| config.settings);
         let folder = format!("{}/", dir.path().display());
         settings
             .map(|mut settings| {
@@ -532,6 +497,12 @@ mod tests {
             ("127.0.0.1:4103", "there", "peers.n3: found \"there\", expected HOST:PORT"),
             ("partition(8,1)", "shard(8,1)", "stream[0].subject_transform: "),
             ("\"ORDERS\"", "\"OR.DERS\"", "stream[0].name: group name \"OR.DERS\""),
+            ("[peers]", "nats_leaf = 'nats://a'\n[peers]", "nats_leaf: the leaf mode was removed"),
+            (
+                "[tls]",
+                "[jetstream.accounts.A]\n[tls]",
+                "jetstream.accounts: the leaf mode was removed",
+            ),
             ("[tls]", "[tls]\nextra = 1", "config file node.toml: "),
             ("n2 =", "\"n 2\" =", "name: \"n 2\" is not a valid name for a certificate"),
             ("[[stream]]", "[[stream]]\nservers = [\"n9\"]", "stream[0].servers: \"n9\" is not"),
@@ -551,16 +522,5 @@ mod tests {
             let error = read(&FILE.replacen(found, replaced, 1)).expect_err(replaced);
             assert!(error.contains(expected), "{replaced:?} gave {error:?}");
         }
-    }
-
-    #[test]
-    fn flags_come_before_the_file() {
-        let raw = |text| toml::from_str::<RawSettings>(text).expect("valid TOML");
-        let flags = raw("name = 'n7'\ninsecure_plaintext = true\n[peers]\nn2 = 'here:1'");
-        let both = flags.or(raw(FILE));
-        assert_eq!(both.name.as_deref(), Some("n7"));
-        assert_eq!(both.listen.as_deref(), Some("127.0.0.1:4101"));
-        assert_eq!((both.peers["n2"].as_str(), both.peers.len()), ("here:1", 2));
-        assert_eq!((both.tls, both.insecure_plaintext), (None, true));
     }
 }

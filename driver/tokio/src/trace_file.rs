@@ -5,20 +5,18 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use jetwake::command::Command;
-use jetwake::config::Config;
 use jetwake::event::Event;
 use jetwake::time::Time;
-use jetwake::trace::{Digest, Record, write_head, write_record};
+use jetwake::trace::{Digest, Record, Start, write_head, write_record};
 
 use crate::LOG;
-use crate::runtime::Observer;
 
 /// Bytes buffered before a write. A killed node loses at most this much of its trace.
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// An [`Observer`] that records a node's run in a file.
+/// Records a node's events, and a digest of its commands.
 #[derive(Debug)]
-pub struct TraceFile {
+pub(crate) struct TraceFile {
     path: PathBuf,
     /// None once writing has failed.
     file: Option<File>,
@@ -27,18 +25,23 @@ pub struct TraceFile {
 }
 
 impl TraceFile {
-    /// Creates or truncates the file, and writes the header and the node's configuration.
+    /// Creates or truncates the file, and writes the header.
     ///
     /// # Errors
     /// The file cannot be created or written.
-    pub fn create(path: &Path, config: &Config) -> io::Result<Self> {
+    pub(crate) fn create(path: &Path) -> io::Result<Self> {
         let file = Some(crate::disk::create_private(path)?);
         let mut buffer = Vec::new();
         write_head(&mut buffer);
-        write_record(&Record::Start(Box::new(config.clone())), &mut buffer);
         let mut trace = Self { path: path.to_owned(), file, buffer, digest: Digest::default() };
         trace.write()?;
         Ok(trace)
+    }
+
+    /// Records the start of the node. It must precede the first event.
+    pub(crate) fn start(&mut self, start: Start) {
+        write_record(&Record::Start(start.into()), &mut self.buffer);
+        self.write_or_give_up();
     }
 
     fn write(&mut self) -> io::Result<()> {
@@ -56,22 +59,22 @@ impl TraceFile {
             self.buffer.clear();
         }
     }
-}
 
-impl Observer for TraceFile {
-    fn event(&mut self, now: Time, event: &Event) {
+    /// Call it before the node handles an event.
+    pub(crate) fn event(&mut self, now: Time, event: &Event) {
         if self.file.is_some() {
             write_record(&Record::Event(now, event.clone()), &mut self.buffer);
         }
     }
 
-    fn command(&mut self, command: &Command) {
+    pub(crate) fn command(&mut self, command: &Command) {
         if self.file.is_some() {
             self.digest.command(command);
         }
     }
 
-    fn drained(&mut self) {
+    /// Call it when the node has no more commands until its next event.
+    pub(crate) fn drained(&mut self) {
         if self.file.is_some() {
             write_record(&Record::Drained(self.digest.take()), &mut self.buffer);
         }

@@ -17,7 +17,7 @@ use jetwake::command::{ClientCommand, Report};
 use jetwake::config::MetaConfig;
 use jetwake::event::{ClientEvent, ClientMessage};
 use jetwake::memory::MemoryDisk;
-use jetwake::options::{ClientOptions, Options};
+use jetwake::options::ClientOptions;
 use jetwake::time::Duration;
 use jetwake::{Command, Config, Event, GroupConfig, GroupKind, GroupName, Node, Time};
 
@@ -95,8 +95,8 @@ fn is_token(bytes: &[u8]) -> bool {
     !bytes.is_empty() && !bytes.iter().any(|byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n'))
 }
 
-/// A single server with a meta group, and the event that makes it serve clients.
-pub(super) fn single_node(disk: &mut MemoryDisk, seed: u64) -> (Node, Event) {
+/// A single server with a meta group, which serves clients.
+pub(super) fn single_node(disk: &mut MemoryDisk, now: Time, seed: u64) -> Node {
     let meta = GroupConfig {
         name: GroupName::new("_meta_").expect("a valid name"),
         members: vec!["n1".into()],
@@ -105,16 +105,14 @@ pub(super) fn single_node(disk: &mut MemoryDisk, seed: u64) -> (Node, Event) {
     let (domain, limits, timers) = Default::default();
     let config = Config { name: "n1".into(), domain, seed, limits, timers, groups: vec![meta] };
     disk.start(&config);
-    let node = Node::new(config).expect("a valid configuration");
-    let mut options = Options::default();
-    options.clients = Some(ClientOptions::default());
-    (node, Event::Options(Box::new(options)))
+    let mut setup = jetwake::Setup::default();
+    setup.options.clients = Some(ClientOptions::default());
+    Node::start(now, config, &setup).expect("a valid configuration")
 }
 
 impl Server {
     fn start(mut disk: MemoryDisk, now: Time) -> Self {
-        let (mut node, options) = single_node(&mut disk, now.as_nanos());
-        node.handle(now, options);
+        let node = single_node(&mut disk, now, now.as_nanos());
         let (subscriptions, unanswered) = Default::default();
         let mut server = Self { node, disk, now, max_payload: None, subscriptions, unanswered };
         server.connect(Some(1 << 20));

@@ -179,8 +179,11 @@ impl<'a> Cluster<'a> {
                 Adapter::new(PLAIN, Sessions::new(Directory::default(), 2), &config.limits);
             disk.start(&config);
             setup.sharding.count = seed as usize;
-            edit.apply(b'H', setup.generations.insert(disk.generations()));
+            let mut generations = disk.generations();
+            edit.apply(b'H', &mut generations);
             let mut node = Node::start(now, config, &setup).expect("a valid configuration");
+            // The node takes the first record that it gets.
+            node.handle(now, Event::Generations(generations));
             node.handle(now, machine.started(ByteCount::MAX));
             let accounts = vec![AccountOptions::new("A".into())];
             node.handle(now, Event::Client(ClientEvent::ServeAccounts(accounts)));

@@ -40,11 +40,10 @@ struct Server {
 impl Server {
     fn new() -> Self {
         let mut disk = MemoryDisk::new();
-        let (node, options) = super::clients::single_node(&mut disk, 1);
         let now = Time::from_nanos(1_767_225_600_000_000_000);
+        let node = super::clients::single_node(&mut disk, now, 1);
         let (last, confirmed) = Default::default();
         let mut server = Self { node, disk, now, last, confirmed, got_confirmation: false };
-        server.handle(options);
         server.handle(Event::Client(ClientEvent::Connected { max_payload: 1 << 20 }));
         let (subject, queue) = ("inbox".into(), Bytes::new());
         server.handle(Event::Client(ClientEvent::Interest { subject, queue, present: true }));

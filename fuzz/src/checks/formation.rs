@@ -6,7 +6,7 @@ use jetwake::time::{Duration, Time};
 
 /// Takes each line as a card or a refusal. The identity never changes, and each roster can be read again.
 pub fn formation(bytes: &[u8]) {
-    let own = Card { name: "a".into(), address: "a:1".into(), process: Some(1), ..Card::default() };
+    let own = Card { name: "a".into(), address: "a:1".into(), process: 1, ..Card::default() };
     let mut formation =
         Formation::with_disk(own, Roster::decode(bytes), Opened::default(), Vec::new());
     formation.set_routes(vec![Route { address: "b:1".into(), name: None }]);

@@ -51,8 +51,7 @@ impl Disk {
     fn run(&mut self, requests: Vec<Request>) {
         let kind = GroupKind::Stream(StreamConfig::new("S", ["s.*".into()]));
         let (config, mut setup) = (super::one_group::config(&["n1"], kind), Setup::default());
-        setup.resident_messages = Some(16);
-        setup.generations = Some(self.data.generations());
+        setup.options.resident_messages = 16;
         self.data.start(&config);
         let mut node = Node::start(self.now, config, &setup).expect("a valid configuration");
         self.settle(&mut node);

@@ -6,7 +6,6 @@ use jetwake::command::LogChange;
 use jetwake::config::GroupKind;
 use jetwake::event::Request;
 use jetwake::ids::{Index, Sequence};
-use jetwake::node::Node;
 use jetwake::time::Duration;
 use jetwake::wire::{DiscardPolicy, StreamConfig};
 use jetwake_sim::lone::{Lone, LoneDisk, config};
@@ -86,10 +85,11 @@ pub fn publish(input: &[u8]) {
     settings.limits.batches = 2;
     settings.limits.batch_messages = 4;
     settings.limits.dedupe_ids = 8;
-    if Node::new(settings.clone()).is_err() {
+    if settings.validate().is_err() {
         return;
     }
-    let mut node = Lone::start(settings.clone(), LoneDisk::default());
+    let mut node =
+        Lone::start_with(settings.clone(), LoneDisk::default(), jetwake_sim::lone::shared_setup());
     node.wait(BEGINS);
     for _ in 0..STEPS {
         let Some(step) = draws.byte() else { break };
@@ -113,7 +113,8 @@ fn assert_as_the_log_says(node: &Lone) {
         disk.add_record(record.clone());
     }
     disk.change(&LogChange::TermAndVote(log.vote().expect("it has led")));
-    let mut other = Lone::start(node.config().clone(), disk);
+    let mut other =
+        Lone::start_with(node.config().clone(), disk, jetwake_sim::lone::shared_setup());
     // Nothing ends before it is compared: what has ended, the log says.
     other.wait(BEGINS);
     let messages = |node: &Lone| node.disk.store().messages().clone();

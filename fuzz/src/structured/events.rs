@@ -38,13 +38,13 @@ pub(super) fn node_events(u: &mut Unstructured<'_>) -> Result<()> {
     let config = Config { name, domain, seed: 1, limits, timers, groups };
     let (mut disk, mut now, mut pending) = (MemoryDisk::new(), Time::ZERO, BTreeSet::new());
     let mut setup = Setup::default();
-    setup.generations = (shape >= 8).then(|| disk.generations());
-    let node = if shape < 4 {
-        Node::new(config.clone())
-    } else {
-        Node::start(now, config.clone(), &setup)
-    };
-    let mut node = node.expect("the configuration is valid");
+    setup.disk.generations = shape >= 8;
+    if shape < 4 {
+        setup.disk = jetwake::DiskFeatures::NONE;
+        setup.shared.push(jetwake::node::SharedGroup { group: GroupId(0), sync: None });
+    }
+    let mut node = Node::start(now, config.clone(), &setup).expect("the configuration is valid");
+    node.handle(now, Event::Generations(disk.generations()));
     if u.ratio(1, 4)? {
         node.handle(now, Event::Opened { group: GroupId(0), disk: u.arbitrary()? });
     } else {

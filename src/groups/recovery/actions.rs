@@ -142,7 +142,7 @@ fn salvage_messages(group: &mut Group, context: &mut Context<'_>) -> bool {
     }
     let donors = || member.census().map(donors).unwrap_or_default();
     member.phase().is_salvaging() && stream.rescan_if_requested(context)
-        || may_ask && stream.is_sole(context) && stream.do_without_peers(context, &donors())
+        || may_ask && stream.is_sole() && stream.do_without_peers(context, &donors())
 }
 
 fn rebase(Group { member, machine, .. }: &mut Group, context: &mut Context<'_>) -> bool {

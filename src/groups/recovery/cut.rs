@@ -15,7 +15,6 @@ use crate::groups::group::Group;
 use crate::ids::{GroupId, Sequence};
 use crate::raft::LostState;
 use crate::stream::mark_applied;
-use crate::wire::control::Revision;
 
 /// Cuts the messages after a sequence from a mirror that this node leads. Returns false if that must wait.
 pub(crate) fn cut_mirror(groups: &mut Groups, id: GroupId, after: Sequence) -> bool {
@@ -23,10 +22,7 @@ pub(crate) fn cut_mirror(groups: &mut Groups, id: GroupId, after: Sequence) -> b
         let raft = &group.member.raft;
         // A record that the store has not applied would bring the later messages back.
         let is_idle = raft.queued_bytes() == 0 && group.applied() == raft.last_index();
-        group.leading.is_some()
-            && is_idle
-            && group.member.takes_census()
-            && groups.pace.fitness.have_revision(raft.others(), Revision::TRAILS)
+        group.leading.is_some() && is_idle && group.member.takes_census()
     };
     let Some(mirror) = groups.group_at(id).filter(is_ready).and_then(Group::stream) else {
         return false;

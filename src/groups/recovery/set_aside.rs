@@ -165,9 +165,8 @@ impl Superseded {
             is_cut: superseded.cut.remove(name),
             ..Opening::default()
         };
-        let takes_census = groups.pace.cluster.recovers
-            && groups.pace.options.repair_logs
-            && group.member.raft.has_only_jetwake_members();
+        let takes_census =
+            groups.pace.disk.sets_aside && group.member.raft.has_only_jetwake_members();
         group.member.set_policy(Policy { takes_census, in_memory: group.in_memory });
         groups.copies.offer_to(group);
 

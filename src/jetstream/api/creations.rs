@@ -39,10 +39,9 @@ struct Awaited {
     reminded: Time,
 }
 
-/// Whether a client waits, and no peer runs a release without these notices.
-fn is_tracked(groups: &Groups, change: &Committed) -> bool {
-    let fitness = &groups.pace.fitness;
-    !change.reply.is_empty() && fitness.is_watched && fitness.are_upgraded(&[])
+/// Whether a client waits.
+fn is_tracked(change: &Committed) -> bool {
+    !change.reply.is_empty()
 }
 
 impl Creations {
@@ -57,8 +56,7 @@ impl Creations {
     /// Awaits the response to a creation that this server has proposed.
     pub(super) fn await_response(&mut self, groups: &Groups, change: &Committed) {
         let (id, now) = (change.entry, groups.now);
-        if is_tracked(groups, change) && !self.is_reported(id) && self.awaited.len() < MAX_CREATIONS
-        {
+        if is_tracked(change) && !self.is_reported(id) && self.awaited.len() < MAX_CREATIONS {
             let reminder = Reminder::of(change.clone());
             self.awaited.insert(id, Awaited { reminder, since: now, reminded: now });
         }
@@ -71,7 +69,7 @@ impl Creations {
         if is_first && !change.reply.is_empty() {
             self.note_reported(groups.now, id);
         }
-        if is_tracked(groups, change) {
+        if is_tracked(change) {
             send_notice(groups, Notice::Reported(id));
         }
         is_first

@@ -16,22 +16,16 @@ use crate::exchange::{MetaStatus, ToCoordinator};
 use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::groups::succession::{Stage, Succession};
-use crate::ids::{GroupId, PeerId};
+use crate::ids::GroupId;
 use crate::internal::client_link::{API, Route};
 use crate::outbox::Outbox;
 use crate::sorted::SortedMap;
-use crate::wire::control::Revision;
 
 /// The groups whose successions an account's clients know of.
 #[derive(Debug, Default)]
 pub(super) struct Holds {
     /// Each with the name of its hold, if the servers can hold.
     announced: SortedMap<GroupId, Option<String>>,
-}
-
-/// Whether all servers can hold the requests for a group with these other members.
-fn can_hold(groups: &Groups, others: &[PeerId]) -> bool {
-    groups.out.can_hold && groups.pace.fitness.have_revision(others, Revision::HOLDS)
 }
 
 /// The subjects on which clients reach the leader of a stream or consumer.
@@ -84,7 +78,7 @@ impl Holds {
                 }
                 None => self.withdraw(&mut groups.out, id, true),
                 Some(_) if self.announced.contains_key(&id) => {}
-                Some(group) if can_hold(groups, group.member.raft.others()) => {
+                Some(group) if groups.out.can_hold => {
                     let (name, subjects) =
                         (group.member.raft.name().as_str().into(), subjects(&groups.out, group));
                     self.hold(&mut groups.out, id, name, subjects);
@@ -100,7 +94,7 @@ impl Holds {
                 }
             };
         };
-        let MetaStatus { name, others, leading, has_succession, .. } = meta;
+        let MetaStatus { name, leading, has_succession, .. } = meta;
         if !has_succession {
             let stays = leading.is_some();
             return self.withdraw(&mut groups.out, id, stays);
@@ -109,7 +103,7 @@ impl Holds {
             return;
         }
         let name = String::from(name.as_str());
-        if can_hold(groups, others) {
+        if groups.out.can_hold {
             let subjects = SUBJECTS.map(|subject| format!("{API}{subject}").into());
             self.hold(&mut groups.out, id, name, subjects.into());
         } else {

@@ -21,7 +21,7 @@ mod holds;
 mod leaders;
 pub(crate) mod meta;
 mod recent;
-pub mod request;
+pub(crate) mod request;
 mod responder;
 mod review;
 mod route;

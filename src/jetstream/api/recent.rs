@@ -35,7 +35,7 @@ fn meta_leader(groups: &Groups) -> Option<PeerId> {
 impl RecentCreations {
     pub(super) fn note(&mut self, groups: &Groups, request: ClientMessage) {
         let leader = meta_leader(groups);
-        if !groups.pace.fitness.is_watched || leader.is_none() || request.size() > MAX_SIZE {
+        if leader.is_none() || request.size() > MAX_SIZE {
             return;
         }
         if core::mem::replace(&mut self.leader, leader) != leader {

@@ -250,7 +250,7 @@ fn refusal_here(groups: &Groups, parts: &Parts, call: Call<'_>) -> Option<ApiErr
             ApiError::STREAM_NOT_FOUND
         }
         None if of_meta => bad_request(
-            "the servers have only the streams of their settings: start them with --jetstream",
+            "the servers have only the streams of their settings: give them `jetstream = true`",
         ),
         None if !configured && !stream.is_empty() => ApiError::STREAM_NOT_FOUND,
         // Tools list a stream's consumers before they show or delete it.
@@ -259,7 +259,7 @@ fn refusal_here(groups: &Groups, parts: &Parts, call: Call<'_>) -> Option<ApiErr
         _ if kind == T::System => ApiError::BAD_REQUEST,
         _ if configured && call.of_consumers => bad_request(
             "a stream from the servers' settings cannot have consumers: create the stream \
-             through the API, on servers with --jetstream",
+             through the API, on servers with `jetstream = true`",
         ),
         _ if configured && kind == T::StreamRestore => bad_request(
             "the stream comes from the servers' settings: remove it there, and restore it then",

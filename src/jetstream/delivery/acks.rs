@@ -429,9 +429,7 @@ pub(super) fn propose_letter(
 /// Announces and counts a letter that the next step gives up.
 pub(super) fn drop_letter(turn: &mut Turn<'_>, stream: Sequence) {
     turn.advise(Advisory::LetterDropped, json!({ "stream_seq": stream }));
-    if turn.context.pace.outdated.all_skip_letters {
-        turn.propose(&ConsumerOp::DropLetter { stream });
-    }
+    turn.propose(&ConsumerOp::DropLetter { stream });
 }
 
 /// Proposes to end the deliveries of a pending message.

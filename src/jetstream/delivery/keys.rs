@@ -17,7 +17,6 @@ use crate::internal::work::Exhausted;
 use crate::sorted::{SortedMap, SortedSet};
 use crate::stream::index::StreamIndex;
 use crate::subject::matches;
-use crate::wire::control::Revision;
 use crate::wire::{ConsumerOp, KeyOrder, RetentionPolicy};
 
 /// Maximum deferred messages of a consumer. At the limit, it passes no further message.
@@ -199,7 +198,7 @@ impl Keys {
     pub(super) fn log_key(&self, turn: &mut Turn<'_>, sequence: Sequence) {
         if let Some(&key) = self.key_of.get(&sequence)
             && !turn.consumer.extensions.kept_keys.contains_key(&sequence)
-            && turn.context.pace.fitness.have_revision(turn.raft.others(), Revision::KEPT_KEYS)
+            && turn.raft.has_only_jetwake_members()
         {
             turn.propose(&ConsumerOp::KeepKey { stream: sequence, key });
         }

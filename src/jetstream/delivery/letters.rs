@@ -193,7 +193,7 @@ impl Letters {
             if number > stored && !is_removed && !is_foreign {
                 break;
             }
-            if !turn.has_room() || is_foreign && !turn.context.pace.outdated.all_skip_letters {
+            if !turn.has_room() {
                 return false;
             }
             if turn.consumer.projected().pending.contains_key(&sequence) {
@@ -289,8 +289,7 @@ impl Dispatcher {
             self.letters.last = *last;
             self.letters.numbers.offered = self.letters.numbers.offered.max(Some(*last));
             let after = if after > released { after } else { 0 };
-            let may_skip = after > 0 || turn.context.pace.outdated.all_skip_letters;
-            let floor = turn.consumer.next_letters(0).next().filter(|_| may_skip).map(|it| it.0);
+            let floor = turn.consumer.next_letters(0).next().map(|it| it.0);
             turn.shared.tasks.push(Task::SendLetters(LetterOffer { floor, after, letters }));
         } else if !messages.is_empty() {
             (self.letters.alone, self.letters.retry_at, self.letters.pause) =

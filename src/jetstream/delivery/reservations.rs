@@ -20,7 +20,6 @@ use crate::ids::Sequence;
 use crate::stream::Preview;
 use crate::stream::index::StreamIndex;
 use crate::subject::matches;
-use crate::wire::control::Revision;
 use crate::wire::{AckPolicy, ConsumerOp, SequencePair};
 
 /// Maximum open reservations of a consumer.
@@ -70,15 +69,14 @@ impl<'a> Source<'a> {
 
 /// Whether a consumer's leader may reserve deliveries.
 fn may_reserve(turn: &Turn<'_>) -> bool {
-    let (config, pace) = (turn.consumer.config(), &turn.context.pace);
+    let config = turn.consumer.config();
     // A cumulative ack would cover a message that the next leader counts although it has not left.
     config.ack_policy == AckPolicy::Explicit
         // The next leader must be able to repeat a message that may not have left.
         && config.max_deliver != 1
         && !turn.consumer.has_keys()
         && !turn.is_volatile()
-        && pace.allowed.adapts
-        && pace.fitness.have_revision(turn.raft.others(), Revision::RESERVATIONS)
+        && turn.raft.has_only_jetwake_members()
 }
 
 impl Reservations {

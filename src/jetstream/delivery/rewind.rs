@@ -12,7 +12,6 @@ use crate::raft::ReadIndex;
 use crate::stream::index::StreamIndex;
 use crate::time::Time;
 use crate::wire::ConsumerOp;
-use crate::wire::control::Revision;
 
 /// The state of one leadership's comparison of the trail with the stream.
 #[derive(Debug, Default)]
@@ -101,8 +100,7 @@ impl Rewind {
         };
         let landmark = Landmark::at(source.index, position.min(source.index.last()));
         let landmark = landmark.filter(|_| !source.is_applying).unwrap_or(self.delivered);
-        let is_readable =
-            turn.context.pace.fitness.have_revision(turn.raft.others(), Revision::TRAILS);
+        let is_readable = turn.raft.has_only_jetwake_members();
         if landmark.sequence > self.end && is_readable && turn.has_room() {
             self.propose(turn, landmark);
         }

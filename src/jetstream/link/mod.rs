@@ -50,7 +50,7 @@ use crate::wire::{API_LEVEL, AckPolicy, ApiError, GoTime, StreamInfo, go_json};
 
 /// The error description for a consumer request on a plain client connection.
 pub(super) const NEEDS_LEAF: &str =
-    "consumers need a leaf connection: start jetwake with --nats-leaf instead of --nats-clients";
+    "a node with nats_clients has no consumers: use `jetwake serve`";
 
 /// Rejects a request with a reason that nats-server has no error code for.
 pub(super) fn bad_request(why: impl ToString) -> ApiError {

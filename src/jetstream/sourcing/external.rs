@@ -260,7 +260,7 @@ impl External {
         self.requested_at = now;
         self.next_request = now + RETRY;
         if !clients.leaf {
-            link.fail("an external origin needs a leaf connection: start jetwake with --nats-leaf");
+            link.fail("an external origin needs `jetwake serve`");
         } else if clients.max_payload().is_none() {
             link.fail("there is no connection to the NATS server");
         } else if !link.has_bad_filter() {

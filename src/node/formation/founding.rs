@@ -52,9 +52,9 @@ pub(super) fn plan(own: &Card, contacts: &Contacts) -> Result<Plan, String> {
     let seeds: Vec<&String> = seeds.map(|(name, _)| *name).filter(may_found).collect();
     let founders = cards.values().filter(|card| card.jetstream && !card.joins);
     let charter = Charter {
-        id: own.process,
+        id: Some(own.process),
         members: founders.clone().map(|card| card.name.clone()).collect(),
-        founders: founders.filter_map(|card| card.process).collect(),
+        founders: founders.map(|card| card.process).collect(),
         ..Charter::default()
     };
     match seeds.first() {

@@ -17,7 +17,7 @@ pub(super) struct Namesakes(SortedMap<u64, Namesake>);
 struct Namesake {
     appeared: Time,
     /// The process that had the name then.
-    original: Option<u64>,
+    original: u64,
     /// The address at which that one has responded since.
     original_at: Option<String>,
 }
@@ -25,20 +25,20 @@ struct Namesake {
 impl Namesakes {
     /// Notes a claim to the name of `original`. Returns whether it is new, and needs a call to that server.
     pub(super) fn note(&mut self, now: Time, card: &Card, original: &Card) -> bool {
-        let is_new = |process: &u64| card.has_data && !self.0.contains_key(process);
-        let Some(process) = card.process.filter(is_new) else { return false };
+        if !card.has_data || self.0.contains_key(&card.process) {
+            return false;
+        }
         if self.0.len() >= MAX_SERVERS {
             self.0.pop_first();
         }
         let namesake = Namesake { appeared: now, original: original.process, original_at: None };
-        self.0.insert(process, namesake);
+        self.0.insert(card.process, namesake);
         true
     }
 
     /// Notes a server's response to a call that `began` at that time.
     pub(super) fn responded(&mut self, card: &Card, address: &str, began: Time) {
-        // The processes of an earlier release cannot be told apart.
-        let is_original = |it: &Namesake| card.process.is_some() && it.original == card.process;
+        let is_original = |namesake: &Namesake| namesake.original == card.process;
         for namesake in self.0.values_mut().filter(|it| is_original(it) && it.appeared <= began) {
             namesake.original_at = Some(address.into());
         }
@@ -46,6 +46,6 @@ impl Namesakes {
 
     /// The address of the original, if this is the card of a copy.
     pub(super) fn original_of(&self, card: &Card) -> Option<&str> {
-        self.0.get(&card.process?)?.original_at.as_deref()
+        self.0.get(&card.process)?.original_at.as_deref()
     }
 }

@@ -60,7 +60,7 @@ fn a_server_names_what_keeps_it_from_its_members() {
     let card = |name: &str| Card {
         name: name.into(),
         address: name.into(),
-        process: Some(1),
+        process: 1,
         jetstream: true,
         charter: Some(charter(Some(1), Index::new(9), "a b")),
         ..Card::default()
@@ -90,7 +90,7 @@ fn card(name: &str, process: u64) -> Card {
     Card {
         name: name.into(),
         address: name.into(),
-        process: Some(process),
+        process: process,
         jetstream: true,
         ..Card::default()
     }

@@ -26,7 +26,6 @@ use crate::raft::{Env, Load, Loads, Position, View, send_to};
 use crate::subject::{self, Subject};
 use crate::time::Time;
 use crate::wire::ConfigureStream;
-use crate::wire::control::Revision;
 use crate::wire::resend::{Delivery, Echo, Resend, Span};
 use crate::wire::{AppendEntry, AppendEntryBuilder, EntryKind, SnapshotRequest};
 
@@ -94,8 +93,8 @@ impl CatchupSession {
     }
 
     /// The bytes that the window has left.
-    fn room(&self, Env { limits, allowed, .. }: &Env<'_>) -> u64 {
-        let measured = if allowed.adapts { self.sent.size() } else { 0 };
+    fn room(&self, Env { limits, .. }: &Env<'_>) -> u64 {
+        let measured = self.sent.size();
         let doubled = self.window.min(limits.log_catchup_in_flight.get());
         doubled.max(measured.min(limits.follower_unwritten.get())).saturating_sub(self.in_flight())
     }
@@ -265,8 +264,7 @@ impl CatchupSender<'_, '_> {
     /// Encodes a snapshot as one message, as nats-server does.
     fn encode(&self, InlineSnapshot { position, peer_state, data }: &InlineSnapshot) -> Bytes {
         let View { me, term, log, .. } = *self.env.view;
-        let lacks_ids = self.snapshots.may_have_ids
-            && !self.env.fitness.has_revision(self.peer, Revision::MESSAGE_IDS);
+        let lacks_ids = self.snapshots.may_have_ids && !self.env.view.has_only_jetwake_members;
         let data = if lacks_ids { &ConfigureStream::without_message_ids(data) } else { data };
         let entries = [(EntryKind::Snapshot, &data[..]), (EntryKind::PeerState, peer_state)];
         let builder = append_entry_of(&entries);

@@ -44,7 +44,7 @@ const MESSAGE_HEAD: u64 = 128;
 /// A member's current snapshot, and the work in progress on snapshots.
 #[derive(Debug)]
 pub(crate) struct Snapshots {
-    /// Whether they are a stream's, whose message ids an earlier release or a nats-server cannot read.
+    /// Whether they are a stream's, whose message ids a nats-server cannot read.
     pub(super) may_have_ids: bool,
     group: GroupId,
     form: StateForm,

@@ -93,10 +93,10 @@ impl Response {
         let request = turn.encode_sync(server, request);
         let inbox = turn.ask(Arc::from([server]), turn.contents.sync.clone(), request.clone());
         let round_trip = route.filter(|it| it.server == server).map(|it| it.round_trip);
-        // Only a jetwake node sends pulses. An earlier release answers a repeated request from its start.
+        // A nats-server would answer a repeated request from its start. It sends no pulses.
+        let resends = turn.peers.are_jetwake_nodes || turn.context.pace.fitness.has_pulsed(server);
         let assumed = turn.context.timers.heartbeat / ROUND_TRIPS_PER_HEARTBEAT;
-        let round_trip =
-            round_trip.or(turn.context.pace.fitness.has_pulsed(server).then_some(assumed));
+        let round_trip = round_trip.or(resends.then_some(assumed));
         Self {
             server,
             token: subject::sync_reply_token(&inbox).expect("the inbox ends in a token"),

@@ -265,13 +265,12 @@ impl<'a> Publisher<'a> {
         refusal: &Refusal,
     ) {
         // A duplicate's ack must not come from the cut-off leader of a deleted stream.
-        let is_confirmed_duplicate =
-            matches!(refusal, Refusal::Duplicate(_)) && context.pace.fitness.is_watched;
+        let is_duplicate = matches!(refusal, Refusal::Duplicate(_));
         match self.replies.refusal_of(refusal) {
             // A deposed leader may still receive a NATS client's message, which its successor
             // receives too, and stores.
             Answer::Json(json)
-                if (refusal.is_conflict() || is_confirmed_duplicate)
+                if (refusal.is_conflict() || is_duplicate)
                     && trace == Trace::None
                     && context.out.clients.owns(request) =>
             {

@@ -371,9 +371,8 @@ impl Repair {
         };
         // Without a leader, no other member may ever apply as much.
         let is_odd_round = (self.turns / others.len()) % 2 == 1;
-        let asks_any = (is_odd_round || supplier.is_some_and(|it| it.is_behind))
-            && leader.is_none()
-            && context.pace.options.repair_logs;
+        let asks_any =
+            (is_odd_round || supplier.is_some_and(|it| it.is_behind)) && leader.is_none();
         self.asks_any = asks_any && self.lost.count.is_some();
         self.turns = self.turns.saturating_add(1);
         self.request_piece(turn, server);

@@ -487,8 +487,6 @@ impl Checks<'_> {
             return Err(ApiError::MESSAGE_SCHEDULES_DISABLED);
         }
         let when = parse(fields, now, now)?;
-        let is_cron = matches!(when.repeat, Some(Repeat::Cron(_)));
-        context.pace.outdated.check(|| is_cron || fields.schedule_rollup.is_some())?;
         let ttl = fields.schedule_ttl.map(Ttl::parse).transpose();
         let ttl = ttl.map_err(|_| ApiError::MESSAGE_SCHEDULES_TTL_INVALID)?;
         if fields.schedule_rollup.is_some_and(|rollup| rollup != header::ROLLUP_SUBJECT) {

@@ -71,7 +71,7 @@ impl Server {
     fn start(config: &Config, mut disk: MemoryDisk) -> Self {
         disk.start(config);
         let adapter = Adapter::new(GROUP, Lines::default(), &config.limits);
-        let node = Node::new(config.clone()).unwrap();
+        let node = Node::start(Time::ZERO, config.clone(), &jetwake::Setup::default()).unwrap();
         let mut server = Self { node, disk, adapter, now: Time::ZERO, reports: Vec::new() };
         for _ in 0..3 {
             server.run();

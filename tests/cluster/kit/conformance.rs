@@ -77,7 +77,9 @@ impl DiskUnderTest for Wrong {
         let mut all = DiskUnderTest::start(&mut self.disk, groups);
         for (group, opened) in (0..).map(GroupId).zip(&mut all) {
             match self.defect {
-                Defect::OpensNewGroupsAsWhole if opened.is_blank() => *opened = Opened::default(),
+                Defect::OpensNewGroupsAsWhole if opened.is_blank() => {
+                    opened.standing = jetwake::event::RecoveryStatus::Whole
+                }
                 Defect::WritesVotesOutOfTurn => opened.vote = self.votes.get(&group).copied(),
                 Defect::KeepsTemporarySnapshot if opened.vote.is_some() => {
                     if let Some(part) = self.parts.remove(&group) {
@@ -177,6 +179,10 @@ impl DiskUnderTest for Wrong {
             self.defect,
             Defect::IgnoresErase | Defect::KeepsUnassigned | Defect::DiscardsCopies
         )
+    }
+
+    fn generations(&mut self) -> jetwake::bytes::Bytes {
+        self.disk.generations()
     }
 
     fn setup(&mut self) -> Option<jetwake::Setup> {

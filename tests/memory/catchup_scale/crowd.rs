@@ -96,7 +96,7 @@ fn a_thousand_streams_that_catch_up_at_once_share_the_budget_of_their_node() {
     let timers = &mut pair.servers[1].config.timers;
     (timers.election_min, timers.election_max) =
         (timers.election_min * 100, timers.election_max * 100);
-    pair.servers.iter_mut().for_each(|server| server.setup = None);
+    pair.servers.iter_mut().for_each(|server| server.setup.disk = jetwake::DiskFeatures::NONE);
     (0..2).for_each(|at| pair.start_empty(at));
     pair.until(60, |pair| {
         let mut statuses = groups().map(|group| pair.node(0).status(group).expect("a group"));

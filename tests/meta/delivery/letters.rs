@@ -11,20 +11,11 @@ use crate::rig::Servers;
 const CONSUMER: &str = r#"consumer {"max_deliver":2,"metadata":{"jetwake.dead_letter":"dead.s"}}"#;
 
 impl Client {
-    /// The servers report their release to each other, as those of the program do.
-    fn upgraded() -> Self {
-        let mut client =
-            Self::of(Servers::serving_with(3, |_, it| it.server = Some(Default::default())));
+    /// A client of servers that have reported themselves to each other.
+    fn settled() -> Self {
+        let mut client = Self::of(Servers::serving(3));
         client.script("wait 5000");
         client
-    }
-
-    /// The servers act as an earlier release, and do not report themselves.
-    fn outdated() -> Self {
-        let mut servers = Servers::serving(3);
-        servers.without_fitness.extend(0..3);
-        servers.restart_as_they_are();
-        Self::of(servers)
     }
 
     fn limit_target(&mut self, action: &str, limits: &str) {
@@ -175,7 +166,7 @@ fn a_letter_is_not_stored_again_after_its_confirmation_was_lost() {
 fn a_consumer_that_starts_over_stores_its_letters_although_the_clock_went_back() {
     // In the second case, the clock passes the earlier letter between the two new ones.
     for (behind, pause) in [(3600, 0), (100, 90)] {
-        let mut client = Client::upgraded();
+        let mut client = Client::settled();
         client.create_target();
         client.config["mem_storage"] = true.into();
         client.script(CONSUMER);
@@ -266,7 +257,7 @@ fn a_refused_letter_blocks_no_other_and_is_stored_once_when_it_fits() {
     // More gaps than a position has, and more refused letters in a row than a batch.
     for sizes in ["Ls".into(), "sLsL".into(), "Ls".repeat(40), "L".repeat(70) + "s"] {
         let [small, large] = ['s', 'L'].map(|size| sizes.matches(size).count() as u64);
-        let mut client = Client::upgraded();
+        let mut client = Client::settled();
         client.limit_target("CREATE", r#","max_msg_size":400"#);
         client.script(CONSUMER);
         client.terminate(&sizes);
@@ -289,24 +280,20 @@ fn a_refused_letter_blocks_no_other_and_is_stored_once_when_it_fits() {
 }
 
 #[test]
-fn letters_keep_their_order_while_the_target_is_full_or_a_server_may_be_outdated() {
-    for (mut client, limits) in [
-        (Client::upgraded(), r#","max_msgs":1,"discard":"new""#),
-        (Client::outdated(), r#","max_msg_size":400"#),
-    ] {
-        client.limit_target("CREATE", limits);
-        client.script(CONSUMER);
-        client.terminate("sLs");
-        assert_eq!((client.count("DEAD"), client.backlog()[0]), (1, 2));
-        client.limit_target("UPDATE", "");
-        client.script("wait 3000");
-        assert!(client.letter(2).contains("Dead-Sequence: 2"));
-    }
+fn letters_keep_their_order_while_the_target_is_full() {
+    let (mut client, limits) = (Client::settled(), r#","max_msgs":1,"discard":"new""#);
+    client.limit_target("CREATE", limits);
+    client.script(CONSUMER);
+    client.terminate("sLs");
+    assert_eq!((client.count("DEAD"), client.backlog()[0]), (1, 2));
+    client.limit_target("UPDATE", "");
+    client.script("wait 3000");
+    assert!(client.letter(2).contains("Dead-Sequence: 2"));
 }
 
 #[test]
 fn info_and_an_advisory_show_the_backlog_and_an_update_does_not_store_it() {
-    let mut client = Client::upgraded();
+    let mut client = Client::settled();
     client.limit_target("CREATE", r#","max_msg_size":400"#);
     client.script(CONSUMER);
     client.terminate("LLs");
@@ -329,7 +316,7 @@ fn info_and_an_advisory_show_the_backlog_and_an_update_does_not_store_it() {
 #[test]
 fn a_waiting_letter_outlasts_a_new_filter_and_goes_to_no_other_consumer_of_a_work_queue() {
     for retention in ["interest", "workqueue"] {
-        let mut client = Client::upgraded();
+        let mut client = Client::settled();
         client.script(&format!(
             r#"api STREAM.DELETE.S
             api STREAM.CREATE.S {{"name":"S","subjects":["s.>"],"num_replicas":3,"retention":"{retention}"}}
@@ -354,7 +341,7 @@ fn a_waiting_letter_outlasts_a_new_filter_and_goes_to_no_other_consumer_of_a_wor
 #[test]
 fn a_second_consumer_of_a_work_queue_waits_until_the_first_gives_a_message_up() {
     for restarts in [false, true] {
-        let mut client = Client::upgraded();
+        let mut client = Client::settled();
         client.script(
             r#"api STREAM.DELETE.S
             api STREAM.CREATE.S {"name":"S","subjects":["s.>"],"num_replicas":3,"retention":"workqueue"}
@@ -380,7 +367,7 @@ fn a_second_consumer_of_a_work_queue_waits_until_the_first_gives_a_message_up() 
 
 #[test]
 fn a_letter_stays_while_its_consumer_has_no_target() {
-    let mut client = Client::upgraded();
+    let mut client = Client::settled();
     client.script(CONSUMER);
     client.script(r#"api STREAM.UPDATE.S {"name":"S","subjects":["s.>"],"num_replicas":3,"retention":"interest"}"#);
     client.terminate("ss");
@@ -394,7 +381,7 @@ fn a_letter_stays_while_its_consumer_has_no_target() {
 
 #[test]
 fn a_letter_that_would_empty_its_target_is_refused() {
-    let mut client = Client::upgraded();
+    let mut client = Client::settled();
     client.limit_target("CREATE", r#","max_bytes":2000"#);
     client.script(CONSUMER);
     client.terminate("sLs");

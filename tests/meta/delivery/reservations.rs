@@ -60,20 +60,6 @@ fn a_waiting_pull_gets_a_message_after_one_fsync() {
     }
 }
 
-/// The previous release sends vitals too, but would halt on a reservation.
-#[test]
-fn nothing_is_reserved_until_every_server_can_apply_it() {
-    let mut client = waiting("{}", "9");
-    let follower = client.servers.others(client.leader())[0];
-    client.servers.without_revision.insert(follower);
-    for expected in [(2, "a:1 #1 +0"), (1, "a:2 #2 +0")] {
-        client.script("wait 5000");
-        client.post("s.a", "", "data");
-        assert_eq!(client.await_delivery(), (expected.0, expected.1.into()));
-        client.servers.without_revision.clear();
-    }
-}
-
 #[test]
 fn the_next_leader_counts_a_message_that_was_sent_early() {
     for acks in [true, false] {

@@ -10,10 +10,6 @@ const NO_WAIT: &str = r#"{"batch":1,"no_wait":true}"#;
 /// Three servers with a stream `S` of two messages, which has the given retention.
 fn with_stream(retention: &str) -> Servers {
     let mut servers = Servers::serving(3);
-    for server in &mut servers.servers {
-        server.setup.iter_mut().for_each(|setup| setup.cuts_streams = true);
-    }
-    servers.restart_as_they_are();
     servers.journal = Some(Vec::new());
     servers.js_create(json!({ "name": "S", "num_replicas": 3, "retention": retention }));
     servers.js_consumer("S", "C", json!({}));

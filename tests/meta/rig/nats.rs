@@ -61,7 +61,7 @@ impl Servers {
     pub(crate) fn serving_with(count: usize, change: impl Fn(&mut Config, &mut Options)) -> Self {
         let mut servers = Self::with_meta(count, MetaConfig::default());
         for server in &mut servers.servers {
-            let options = server.options.insert(Options::recommended());
+            let options = &mut server.setup.options;
             options.clients = Some(ClientOptions::default());
             change(&mut server.config, options);
         }

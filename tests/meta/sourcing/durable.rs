@@ -217,7 +217,7 @@ fn a_work_queue_keeps_its_messages_for_a_source_in_another_system() {
 #[test]
 fn ack_and_flow_control_subjects_can_name_the_account() {
     let mut servers = Servers::serving(1);
-    servers.client_event(0, jetwake::event::ClientEvent::UseLongAckSubjects);
+    servers.client_event(0, jetwake::event::ClientEvent::LongAckSubjects(true));
     servers.js_create(json!({ "name": "O", "subjects": ["o.>"] }));
     publish(&mut servers, "a");
     servers.listen("to.copy", "");

@@ -35,7 +35,7 @@ fn nrg_initialize_and_scale_up() {
         let mut config = lone::config(&["n1", "n2"], GroupKind::Plain);
         config.groups[0].members = vec!["n2".into()];
         // With the program's options, it does not report its log as empty.
-        let mut node = Lone::start(config, LoneDisk::default());
+        let mut node = crate::common::start_shared(config, LoneDisk::default());
         wait_out_elections(&mut node);
         assert_eq!((node.status().role, node.status().term), (Some(Role::Follower), Term::ZERO));
         node

@@ -54,26 +54,27 @@ fn is_repaired(node: &mut Lone, from: u64, through: u64) {
     assert!(!node.votes().iter().any(|vote| vote.granted), "a live leader was just heard");
 }
 
-/// The last of two records is gone, as half a truncation leaves it, and then it names another place
-/// than its own: either is cut.
-///
-/// Fails without `self.log.end_here(context.out)` in `Raft::end_log_at_damage`.
+/// The last of two records is corrupt, and then it names another place than its own. Either is replaced.
+/// Upstream truncates the log first.
 #[test]
 fn nrg_truncate_on_startup() {
-    // With the program's options, a member repairs its log in place.
-    let mut node = filled(Lone::plain(&MEMBERS), 2);
-    node.restart_after(|disk| disk.spoil_record(2));
-    assert_eq!(node.log(), records(&[(1, "one")]));
-    assert_eq!(node.disk.durable_log().last(), Index::new(1), "the second is cut on disk, too");
-    promises_nothing(&mut node);
-    is_repaired(&mut node, 2, 2);
-
+    let mut node = filled(crate::common::shared_member(&MEMBERS), 2);
     let misplaced = after(0).entry("two").to_bytes();
-    node.restart_after(|disk| disk.replace_record(2, misplaced));
-    assert_eq!(node.log(), records(&[(1, "one")]));
-    promises_nothing(&mut node);
-    is_repaired(&mut node, 2, 2);
+    for misplaces in [false, true] {
+        node.restart_after(|disk| match misplaces {
+            true => disk.replace_record(2, misplaced.clone()),
+            false => disk.spoil_record(2),
+        });
+        assert_eq!(node.status().last.index, Index::new(1));
+        assert_eq!(lost(&node), Some(Loss::Records { promised: Term::new(1) }));
+        wait_out_elections(&mut node);
+        assert_eq!(node.status().term, Term::new(1), "it does not campaign");
+        is_repaired(&mut node, 2, 2);
+    }
     assert_eq!(node.log(), records(&[(1, "one"), (1, "two")]));
+    node.restart_after(|disk| disk.spoil_record(2));
+    node.ask_vote("n3", 2, 1, 1);
+    assert!(node.votes().iter().all(|vote| !vote.granted && !vote.empty));
 }
 
 /// The log begins behind the record that should follow its snapshot: what joins nothing is cut, and

@@ -17,6 +17,7 @@ mod run;
 
 use std::fmt;
 
+use bytes::Bytes;
 use jetwake::Setup;
 use jetwake::command::Command;
 use jetwake::event::{Event, Opened};
@@ -52,11 +53,17 @@ pub trait DiskUnderTest {
         true
     }
 
-    /// The setup with which a driver would start a node on this disk, with the generations that the disk
-    /// has stored. The suite asks after each start, and sends every command that the setup allows.
+    /// The setup with which a driver would start a node on this disk.
+    /// The suite asks after each start, and sends every command that the setup allows.
     /// With `None`, it sends only those that every node needs.
     fn setup(&mut self) -> Option<Setup> {
         None
+    }
+
+    /// The record for [`Event::Generations`], as the last start has found it. The suite asks if the setup
+    /// has [generations](jetwake::DiskFeatures::generations).
+    fn generations(&mut self) -> Bytes {
+        Bytes::new()
     }
 
     /// Whether the disk keeps the data that it sets aside. Only a disk in memory may discard that.
@@ -207,9 +214,11 @@ impl DiskUnderTest for MemoryDisk {
     }
 
     fn setup(&mut self) -> Option<Setup> {
-        let mut setup = Setup::default();
-        setup.generations = Some(self.generations());
-        Some(setup)
+        Some(Setup::default())
+    }
+
+    fn generations(&mut self) -> Bytes {
+        Self::generations(self)
     }
 
     fn keeps_copies(&self) -> bool {

@@ -20,7 +20,7 @@ use jetwake::ids::{ByteCount, GroupId, Index, LoadId, Sequence, StoreId, WriteId
 use jetwake::memory::{self, Buffered};
 use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::time::{Duration, Time};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::dice::{Dice, PerMillion};
 use crate::log::Log;
@@ -150,9 +150,9 @@ pub enum DiskWork {
 /// The result of a completed operation.
 #[derive(Debug, Default)]
 pub struct Done {
-    pub events: SmallVec<[Event; 1]>,
+    pub events: SmallVec<Event, 1>,
     /// The log changes that became durable.
-    pub durable: SmallVec<[(GroupId, LogChange); 1]>,
+    pub durable: SmallVec<(GroupId, LogChange), 1>,
     /// The next operation, and the time at which it completes.
     pub next: Option<(Time, DiskWork)>,
 }
@@ -465,7 +465,7 @@ impl Disk {
             DiskWork::SyncStore { group, through, covers } => {
                 self.store_synced(group, through, covers)
             }
-            DiskWork::Answer(event) => Done { events: smallvec![*event], ..Done::default() },
+            DiskWork::Answer(event) => Done { events: SmallVec::from([*event]), ..Done::default() },
         }
     }
 
@@ -518,14 +518,14 @@ impl Disk {
         } else {
             Event::Stored { through: id }
         };
-        Done { events: smallvec![event], ..Done::default() }
+        Done { events: SmallVec::from([event]), ..Done::default() }
     }
 
     fn store_synced(&mut self, group: GroupId, through: StoreId, covers: Option<StoreId>) -> Done {
         let Some(disk) = self.groups.get_mut(&group) else { return Done::default() };
         if disk.store_failed {
             let event = Event::StoreFailed { group, failure: failure(self.full) };
-            return Done { events: smallvec![event], ..Done::default() };
+            return Done { events: SmallVec::from([event]), ..Done::default() };
         }
         let covered = disk.unsynced.partition_point(|id| Some(*id) <= covers);
         disk.unsynced.drain(..covered);
@@ -536,7 +536,7 @@ impl Disk {
                 it.messages().contains_key(&last) && it.lose_range(first, last, counted)
             });
         }
-        Done { events: smallvec![Event::StoreSynced { group, through }], ..Done::default() }
+        Done { events: SmallVec::from([Event::StoreSynced { group, through }]), ..Done::default() }
     }
 
     /// Simulates a power cut, which keeps a prefix of the unsynced writes.

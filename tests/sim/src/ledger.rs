@@ -34,7 +34,7 @@ pub struct GroupLedger {
     machines: usize,
     founders: Voters,
     /// Every record that any log has had at each index. There is rarely more than one.
-    records: BTreeMap<Index, SmallVec<[Record; 1]>>,
+    records: BTreeMap<Index, SmallVec<Record, 1>>,
     /// The last durable record of each machine.
     last: Vec<Index>,
     /// The index of each machine's durable snapshot.
@@ -51,7 +51,7 @@ pub struct GroupLedger {
     /// For each term, the last index that was committed in it or earlier. Both ascend.
     by_term: Vec<(Term, Index)>,
     /// The index and digest of every record with each message id.
-    messages: HashMap<MessageId, SmallVec<[(Index, u64); 1]>, FxBuildHasher>,
+    messages: HashMap<MessageId, SmallVec<(Index, u64), 1>, FxBuildHasher>,
 }
 
 /// A record that some log has had.

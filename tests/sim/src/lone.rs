@@ -50,8 +50,7 @@ const SPINS: u32 = 1000;
 #[derive(Debug)]
 pub struct Lone {
     config: Config,
-    /// The argument of [`Node::start`], or `None` for [`Node::new`].
-    setup: Option<Setup>,
+    setup: Setup,
     node: Node,
     now: Time,
     /// The disk, which survives restarts.
@@ -106,12 +105,22 @@ pub fn config(members: &[&str], kind: GroupKind) -> Config {
     }
 }
 
-fn create_node(now: Time, config: &Config, setup: Option<&Setup>) -> Node {
-    let node = match setup {
-        Some(setup) => Node::start(now, config.clone(), setup),
-        None => Node::new(config.clone()),
-    };
-    node.expect("the configuration works")
+/// The program's setup, for a [`LoneDisk`]. That keeps no generations, which only real peers could compare.
+pub fn setup() -> Setup {
+    let mut setup = Setup::default();
+    setup.disk.generations = false;
+    setup
+}
+
+/// Like [`setup`], for a group whose other members may be nats-servers.
+pub fn shared_setup() -> Setup {
+    let mut setup = setup();
+    setup.shared.push(jetwake::node::SharedGroup { group: GROUP, sync: None });
+    setup
+}
+
+fn create_node(now: Time, config: &Config, setup: &Setup) -> Node {
+    Node::start(now, config.clone(), setup).expect("the configuration works")
 }
 
 impl Lone {
@@ -120,20 +129,20 @@ impl Lone {
         Self::start(config(members, GroupKind::Plain), LoneDisk::default())
     }
 
-    /// Starts a node on a disk, with every option off.
+    /// Starts a node on a disk, with the usual [`setup`].
     ///
     /// # Panics
     /// If the configuration is invalid.
     pub fn start(config: Config, disk: LoneDisk) -> Self {
-        Self::start_with(config, disk, None)
+        Self::start_with(config, disk, setup())
     }
 
-    /// Like [`start`](Self::start). With a setup, each start uses [`Node::start`].
+    /// Like [`start`](Self::start), with another setup.
     ///
     /// # Panics
     /// If the configuration is invalid.
-    pub fn start_with(config: Config, disk: LoneDisk, setup: Option<Setup>) -> Self {
-        let node = create_node(EPOCH, &config, setup.as_ref());
+    pub fn start_with(config: Config, disk: LoneDisk, setup: Setup) -> Self {
+        let node = create_node(EPOCH, &config, &setup);
         let mut lone = Self {
             config,
             setup,
@@ -170,7 +179,7 @@ impl Lone {
         self.disk.crash();
         alter(&mut self.disk);
         self.config.seed += 1;
-        self.node = create_node(self.now, &self.config, self.setup.as_ref());
+        self.node = create_node(self.now, &self.config, &self.setup);
         self.held_applies.clear();
         self.subscriptions = Subscriptions::default();
         self.catchup_inboxes.clear();
@@ -258,7 +267,7 @@ impl Lone {
         let literal = |subject: &Subject| is_literal(subject.as_bytes());
         assert!(literal(&subject) && reply.as_ref().is_none_or(literal), "sends to {subject}");
         // The test plays the members of a group, and pulses pass between their servers.
-        if self.setup.is_some() && Channel::of(subject.as_bytes()) == Some(Channel::Pulse) {
+        if Channel::of(subject.as_bytes()) == Some(Channel::Pulse) {
             return;
         }
         if let (Destination::Peers(peers), Ok(Resend::Poll(poll))) = (&to, Resend::decode(&payload))

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use jetwake::sorted::SortedSet;
 use jetwake::subject::Subject;
 use jetwake::time::{Duration, Time};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::dice::{Dice, PerMillion};
 
@@ -91,7 +91,7 @@ pub struct Envelope {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Passage {
     /// The arrival time of each copy. It is empty if the message is lost.
-    pub arrivals: SmallVec<[Time; 2]>,
+    pub arrivals: SmallVec<Time, 2>,
     /// Whether it was dropped at random, and not by a cut.
     pub dropped: bool,
 }
@@ -244,7 +244,7 @@ impl Network {
         if self.dice.chance(self.conditions.drops) {
             return Passage { dropped: true, ..Passage::default() };
         }
-        let mut arrivals = smallvec![self.arrival(now, from, to, bytes)];
+        let mut arrivals = SmallVec::from([self.arrival(now, from, to, bytes)]);
         if self.dice.chance(self.conditions.doubles) {
             let stale = Duration::ZERO..self.conditions.stale;
             arrivals.push(arrivals[0] + self.dice.duration(&stale));

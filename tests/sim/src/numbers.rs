@@ -96,11 +96,8 @@ impl Member {
         | Event::Applied { group, .. }
         | Event::SnapshotTaken { group, .. }
         | Event::Machine { group, .. }
-        | Event::Assigned { group, .. }
-        | Event::SelfManaged { group }
         | Event::Corrupt { group, .. }
-        | Event::CompactLog(group)
-        | Event::ConfigurationLogged { group } = &mut event
+        | Event::CompactLog(group) = &mut event
         {
             *group = self.own(*group);
         }

@@ -41,7 +41,7 @@ impl PlainMachine {
             return Err(format!("applies {index} after {}", self.applied));
         }
         for entry in entries {
-            let id = records::entry_id(entry).unwrap_or_else(|| MessageId::from_slice(entry));
+            let id = records::entry_id(entry).unwrap_or_else(|| MessageId::from(&entry[..]));
             self.entries.entry(id).or_insert_with(|| digest(entry));
         }
         self.applied = index;
@@ -73,7 +73,7 @@ impl PlainMachine {
         if applied < self.applied {
             return Err(format!("applies a snapshot of {applied} after {}", self.applied));
         }
-        let entries = entries.into_iter().map(|(id, digest)| (MessageId::from_slice(id), digest));
+        let entries = entries.into_iter().map(|(id, digest)| (MessageId::from(id), digest));
         *self = Self { applied, entries: entries.collect(), incoming: None };
         Ok(())
     }

@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 pub(crate) const INCARNATION_SHIFT: u32 = 40;
 
 /// A copy of a message id. A slice would keep the whole message in memory.
-pub type MessageId = SmallVec<[u8; 24]>;
+pub type MessageId = SmallVec<u8, 24>;
 
 /// An append entry, as it is sent and as it is stored in a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -173,10 +173,10 @@ pub(crate) fn at_place(block: &Bytes, place: &Place) -> Option<Bytes> {
 /// The message id in an entry: that of a stream's message, or else the entry's first line.
 pub fn entry_id(data: &Bytes) -> Option<MessageId> {
     match stream_message(data) {
-        Some(message) => message.message_id().map(|id| MessageId::from_slice(&id)),
+        Some(message) => message.message_id().map(|id| MessageId::from(&id[..])),
         None => {
             let end = data.iter().position(|byte| *byte == b'\n')?;
-            Some(MessageId::from_slice(&data[..end]))
+            Some(MessageId::from(&data[..end]))
         }
     }
 }

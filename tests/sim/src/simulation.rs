@@ -52,7 +52,6 @@ pub struct Simulation<M> {
     workload: Workload<M>,
     invariants: Vec<Invariant<M>>,
     options: Options,
-    has_default_setup: bool,
 }
 
 /// The totals of the runs that passed.
@@ -105,7 +104,6 @@ where
             workload: Rc::new(workload),
             invariants: Vec::new(),
             options: Options { machines: 3, time, groups, ..Options::default() },
-            has_default_setup: false,
         }
     }
 
@@ -145,11 +143,10 @@ where
         self
     }
 
-    /// Starts the nodes as [`Node::start`](jetwake::Node::start) and the handles do, with the recommended
-    /// options. Otherwise every option is off. In either case, no fault destroys a committed entry.
+    /// States that the nodes start with [`Setup::default`](jetwake::Setup::default), as the handles do. Every
+    /// simulation does that. No fault destroys a committed entry.
     #[must_use]
-    pub fn default_setup(mut self) -> Self {
-        self.has_default_setup = true;
+    pub const fn default_setup(self) -> Self {
         self
     }
 
@@ -166,10 +163,7 @@ where
         for seed in seeds {
             let attempt = |options: &Options, detail| {
                 let replicas = |limits: &_| replicas::Checked::boxed(self, limits);
-                let application = workload::Application {
-                    new_replicas: &replicas,
-                    has_default_setup: self.has_default_setup,
-                };
+                let application = workload::Application { new_replicas: &replicas };
                 workload::attempt_with(seed, options, detail, Some(application), None)
             };
             let outcome = attempt(&self.options, Detail::None);

@@ -192,7 +192,6 @@ pub fn attempt_on(
 pub(crate) struct Application<'a> {
     /// Creates its state machines for nodes with these limits.
     pub(crate) new_replicas: &'a dyn Fn(&Limits) -> Box<dyn Replicas>,
-    pub(crate) has_default_setup: bool,
 }
 
 /// Like [`attempt_on`]. An application replaces the simulator's own state machine and clients.
@@ -225,13 +224,12 @@ pub(crate) fn attempt_with(
     }
     limit_long_runs(&mut setup, options.time);
     (setup.detail, setup.digest) = (detail, options.digest);
-    // An application has a driver of its own, which need not send any of the optional events.
     let of_driver = Dice::new(seed ^ DRIVER);
-    let driver = match application {
-        Some(it) => it.has_default_setup.then(|| Driver::of_application(&setup, of_driver)),
-        None => Some(Driver::draw(&mut setup, engine, of_driver)),
+    let mut driver = match application {
+        Some(_) => Driver::of_application(&setup, of_driver),
+        None => Driver::draw(&mut setup, engine, of_driver),
     };
-    let recovers = driver.as_ref().is_some_and(|driver| driver.recovers);
+    let recovers = driver.recovers();
     let mut plan = FaultPlan::drawn_for(&kinds, &setup, recovers, &mut dice);
     if plan.leaves_behind(&kinds, &mut Dice::new(seed.rotate_left(16))) {
         // Applying then waits for the slow store after every message.
@@ -241,15 +239,10 @@ pub(crate) fn attempt_with(
         plan.favour_damage(&kinds);
     }
     let places = options.groups == Groups::Meta && Dice::new(seed ^ PLACED).chance(WITH_PLACED);
-    let mut cluster = match driver {
-        None => Cluster::new(dice.bits(), setup),
-        Some(mut driver) => {
-            if places {
-                driver.offer_kind(KIND);
-            }
-            Cluster::with_driver(dice.bits(), setup, driver)
-        }
-    };
+    if places {
+        driver.offer_kind(KIND);
+    }
+    let mut cluster = Cluster::with_driver(dice.bits(), setup, driver);
     if recovers {
         cluster.history_mut(GroupId(0)).administration.use_memory(&mut Dice::new(seed ^ MEMORY));
     }
@@ -313,12 +306,12 @@ fn attempt_with_clients(
     limit_long_runs(&mut setup, options.time);
     (setup.detail, setup.digest) = (detail, options.digest);
     let driver = Driver::draw(&mut setup, engine, Dice::new(seed ^ DRIVER));
-    let mut plan = FaultPlan::drawn_for(&options.faults, &setup, driver.recovers, &mut dice);
+    let mut plan = FaultPlan::drawn_for(&options.faults, &setup, driver.recovers(), &mut dice);
     // It displaces most other faults, so fewer runs have it than elsewhere.
     if options.faults.len() == 1 || dice.chance(300_000) {
         plan.leaves_behind(&options.faults, &mut dice);
     }
-    if driver.recovers && favours_damage(seed, engine) {
+    if driver.recovers() && favours_damage(seed, engine) {
         plan.favour_damage(&options.faults);
     }
     finish(seed, Cluster::with_jetstream(setup, driver, is_routed, &mut dice), plan, options)

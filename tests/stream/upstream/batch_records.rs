@@ -56,6 +56,8 @@ impl Raw {
 /// Two replicas that have one message, of which the first leads.
 fn begun() -> Pair {
     let mut pair = Pair::new(&atomic());
+    // An only replica would take a gap for lost records.
+    [&mut pair.one, &mut pair.two].into_iter().for_each(crate::digests::with_others);
     assert_eq!(pair.publish("s.a", "").commit(), ack(1));
     pair
 }

@@ -23,8 +23,6 @@ use jetwake::subject::Subject;
 use jetwake::wire::{ClientInfo, StreamAssignment, WireError};
 use thiserror::Error;
 
-#[doc(hidden)]
-pub use AdoptTarget as Wish;
 pub use servers::returned;
 
 /// The replica to take over: a stream and a dead server.

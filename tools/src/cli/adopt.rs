@@ -1,20 +1,24 @@
 //! `jetwake adopt`: stands in for a dead nats-server as a replica of one stream.
 
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use crate::adopt::{self, AdoptTarget, Role};
+use crate::nats_client;
+use crate::server::{Reloader, Server};
 use crate::settings::{RawSettings, ServerConfig, Settings, Span};
 use crate::transport::PeerTransport;
 use crate::transport::nats::{NatsAccess, ServedStream, Service};
-use anyhow::anyhow;
+use anyhow::{Context, anyhow};
 use clap::Args;
 use jetwake::config::GroupKind;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::access::TlsArguments;
+use super::flags::{flag_path, timer};
 use super::nats_access::NatsArguments;
-use super::node::{announce, flag_path, reload_on, stop_signal, timer};
+use super::signals::stop_signal;
 use super::{Failure, block_on, print_stderr};
 
 /// Stand in for a dead nats-server as a replica of one stream, until that server returns.
@@ -83,7 +87,7 @@ pub(super) struct AdoptArguments {
     #[arg(long, value_name = "HOST:PORT")]
     http: Option<String>,
 
-    /// A timer, as for `jetwake node`. The defaults match those of nats-server.
+    /// A timer, as for `jetwake serve`. The defaults match those of nats-server.
     #[arg(long = "timer", value_name = "NAME=DURATION", value_parser = timer)]
     timers: Vec<(String, Span)>,
 
@@ -159,7 +163,7 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
     };
     block_on(async {
         let hangup = signal(SignalKind::hangup())?;
-        let client = access.connect("jetwake adopt", |_| {}).await?;
+        let client = nats_client::connect(&access, "jetwake adopt", |_| {}).await?;
         let role = adopt::role(&client, &target).await?;
         let members = role.group.members.join(", ");
         print_stderr(&format!(
@@ -173,8 +177,8 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
         let stop = stop_signal(until_stdin_closes)?;
         let mut config = ServerConfig::from(settings);
         config.http = arguments.http;
-        let Some(server) = super::node::start(&config, None).await? else { return Ok(()) };
-        tokio::spawn(reload_on(hangup, server.reloader(), move || Ok(config.clone())));
+        let Some(server) = start(&config).await? else { return Ok(()) };
+        tokio::spawn(reload_on(hangup, server.reloader(), config));
         announce(&server)?;
         let (mut returned, reads_binary) = (Ok(()), server.announcer());
         let ended = async {
@@ -189,6 +193,37 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
         server.run(ended).await?;
         Ok(returned?)
     })
+}
+
+/// Starts the node. Returns `None` if SIGINT or SIGTERM arrives first.
+async fn start(config: &ServerConfig) -> Result<Option<Server>, Failure> {
+    let interrupted = stop_signal(false)?;
+    tokio::select! {
+        server = Server::start_with(config, None) => Ok(Some(server?)),
+        () = interrupted => Ok(None),
+    }
+}
+
+/// Prints the only line on stdout.
+fn announce(server: &Server) -> anyhow::Result<()> {
+    let mut out = std::io::stdout();
+    match writeln!(out, "listening on {}", server.address()).and_then(|()| out.flush()) {
+        // The output may go to a file beside the data.
+        Err(error) if jetwake_disk::is_full(&error) => Ok(()),
+        printed => printed.context("stdout"),
+    }
+}
+
+/// Reads the certificates again at each signal.
+async fn reload_on(mut hangup: Signal, reloader: Reloader, config: ServerConfig) {
+    while hangup.recv().await.is_some() {
+        let (reloader, config) = (reloader.clone(), config.clone());
+        // A slow file system must not delay heartbeats.
+        tokio::task::spawn_blocking(move || match reloader.reload(&config) {
+            Ok(_) => tracing::info!("SIGHUP: settings reloaded"),
+            Err(error) => tracing::error!("SIGHUP: reload failed, nothing changed: {error}"),
+        });
+    }
 }
 
 /// Whether the directory exists and is not empty.

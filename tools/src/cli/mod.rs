@@ -13,6 +13,7 @@ mod convert;
 mod declare_restore;
 mod decode;
 mod demo;
+mod flags;
 mod fork;
 mod get;
 mod heap;
@@ -24,7 +25,6 @@ mod log;
 mod moving;
 #[cfg(feature = "nats")]
 mod nats_access;
-mod node;
 mod peer;
 mod print;
 mod publish;
@@ -33,6 +33,7 @@ mod rescue;
 mod serve;
 #[cfg(feature = "nats")]
 mod shadow;
+mod signals;
 mod sim;
 #[cfg(feature = "nats")]
 mod tap;
@@ -82,7 +83,11 @@ The commands by their purpose:
   Repair a cluster         check, declare-restore, rescue, peer, fork
   Test and debug           sim, replay
   Inspect nats-servers     tap, shadow, adopt, decode
-  Use jetwake's protocol   node, pub, get, info";
+  Use jetwake's protocol   pub, get, info";
+
+const NODE_WAS_REMOVED: &str = "\
+error: `jetwake node` was removed. `jetwake serve` opens its data directory, and `jetwake convert` turns the \
+streams of its settings into ordinary ones: see `jetwake convert --help`.";
 
 #[derive(Subcommand)]
 enum Command {
@@ -108,7 +113,6 @@ enum Command {
     #[cfg(feature = "nats")]
     Adopt(Box<adopt::AdoptArguments>),
     Decode(crate::decode::DecodeArguments),
-    Node(Box<node::NodeArguments>),
     Pub(publish::PublishArguments),
     Get(get::GetArguments),
     Info(info::InfoArguments),
@@ -131,6 +135,10 @@ impl<E: Into<anyhow::Error>> From<E> for Failure {
 
 /// Runs the program.
 pub fn main() -> ExitCode {
+    if std::env::args_os().nth(1).is_some_and(|command| command == "node") {
+        print_stderr(NODE_WAS_REMOVED);
+        return ExitCode::from(2);
+    }
     let CommandLine { log, command } =
         match CommandLine::try_parse_from(serve::normalize(std::env::args_os().collect())) {
             Ok(parsed) => parsed,
@@ -157,9 +165,7 @@ pub fn main() -> ExitCode {
             (LevelFilter::DEBUG, true)
         }
         Command::Import(ref import) if import.check => (LevelFilter::WARN, true),
-        Command::Serve(_) | Command::Node(_) | Command::Import(_) | Command::Convert(_) => {
-            (LevelFilter::INFO, true)
-        }
+        Command::Serve(_) | Command::Import(_) | Command::Convert(_) => (LevelFilter::INFO, true),
         #[cfg(feature = "nats")]
         Command::Adopt(_) => (LevelFilter::INFO, true),
         #[cfg(feature = "nats")]
@@ -191,7 +197,6 @@ fn run(command: Command, serving: Option<jetwake_serve::Config>) -> Result<(), F
         #[cfg(feature = "nats")]
         Command::Move(arguments) => moving::run(*arguments),
         Command::Demo(arguments) => demo::run(arguments),
-        Command::Node(arguments) => node::run(*arguments),
         Command::Pub(arguments) => publish::run(arguments),
         Command::Get(arguments) => get::run(arguments),
         Command::Info(arguments) => info::run(arguments),

@@ -49,35 +49,21 @@ pub(super) struct NatsArguments {
 impl NatsArguments {
     /// Returns the connection settings, or `None` without `--server`.
     pub(super) fn access(self) -> Option<NatsAccess> {
-        self.with_servers(self.servers.clone())
+        (!self.servers.is_empty()).then(|| NatsAccess {
+            servers: self.servers,
+            credentials: self.credentials,
+            nkey: self.nkey,
+            user: self.user,
+            password: self.password,
+            ca: self.server_ca,
+            certificate: self.server_certificate,
+            key: self.server_key,
+            ..NatsAccess::default()
+        })
     }
 
     /// Returns the connection settings, or a usage error without `--server`.
     pub(super) fn required(self) -> Result<NatsAccess, Failure> {
         self.access().ok_or_else(|| Failure::Usage("--server: missing, expected a URL".into()))
-    }
-
-    /// Returns the settings for other URLs than those of `--server`, or `None` if there are none.
-    pub(super) fn with_servers(&self, servers: Vec<String>) -> Option<NatsAccess> {
-        (!servers.is_empty()).then(|| NatsAccess { servers, ..self.login() })
-    }
-
-    /// Whether `--server` is given.
-    pub(super) const fn has_servers(&self) -> bool {
-        !self.servers.is_empty()
-    }
-
-    /// Returns the credentials and TLS files, without URLs.
-    pub(super) fn login(&self) -> NatsAccess {
-        NatsAccess {
-            credentials: self.credentials.clone(),
-            nkey: self.nkey.clone(),
-            user: self.user.clone(),
-            password: self.password.clone(),
-            ca: self.server_ca.clone(),
-            certificate: self.server_certificate.clone(),
-            key: self.server_key.clone(),
-            ..NatsAccess::default()
-        }
     }
 }

@@ -51,8 +51,9 @@ To add n4 to the stream ORDERS, whose members are n1, n2 and n3:
 The leader sends n4 the log and all messages, and then makes it a member. The command returns when
 that change is committed. If n4 stops making progress, it fails and the members stay as they are.
 
-To add n4 to the meta group, so that it can hold streams that clients create, start it in step 3 with
---jetstream --joins, and run: jetwake peer add --meta n4"#;
+To add an embedded server to the meta group, so that it can hold streams that are created at run time,
+give it `joins = true` under [jetstream] in step 3, and run: jetwake peer add --meta n4
+A server of `jetwake serve` joins by itself."#;
 
 #[derive(Args)]
 #[command(allow_missing_positional = true)]

@@ -16,7 +16,7 @@ use super::{Failure, uses_colours};
 /// Bytes per read of a trace.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Replay a recording from `jetwake tap --record` or a trace from `jetwake node --trace`.
+/// Replay a recording from `jetwake tap --record` or a trace from `jetwake serve --trace-file`.
 ///
 /// A recording is fed to a jetwake observer in each group. The command reports elections, the
 /// leader of each term, the last and committed log index, records that are missing from the
@@ -107,12 +107,8 @@ fn replay_trace(name: &str, mut input: impl Read) -> Result<(), Failure> {
         }
     }
     let mut out = stdout().lock();
-    let Replay { events, commands, reworded, .. } = replay;
-    write!(out, "{events} events, {commands} commands: all match the trace")?;
-    if reworded > 0 {
-        write!(out, ", apart from {reworded} step(s) with diagnostic text, which releases reword")?;
-    }
-    writeln!(out)?;
+    let Replay { events, commands, .. } = replay;
+    writeln!(out, "{events} events, {commands} commands: all match the trace")?;
     if reader.has_rest() {
         writeln!(out, "the last record is truncated, which is normal if the node was killed")?;
     }

@@ -380,7 +380,7 @@ impl List {
 async fn connect(arguments: RescueArguments) -> Result<Connection, Failure> {
     #[cfg(feature = "nats")]
     if let Some(nats) = arguments.nats.access() {
-        let client = nats.connect("jetwake rescue", |_| {}).await.map_err(anyhow::Error::from)?;
+        let client = crate::nats_client::connect(&nats, "jetwake rescue", |_| {}).await?;
         let domain = arguments.domain.map_or(String::new(), |domain| format!("{domain}."));
         return Ok(Connection::Nats { client, subject: format!("$JS.{domain}API.META.RESCUE") });
     }

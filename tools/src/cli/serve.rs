@@ -15,9 +15,9 @@ use jetwake_serve::{ClientTls, Config, Credentials, NATS_VERSION, Server};
 
 pub(super) use self::nats_flags::normalize;
 pub(super) use self::running::run;
+use super::flags::{flag_path, limit, timer};
 use super::keys::KeyArguments;
 use super::log::{self, LogFile};
-use super::node::{flag_path, limit, timer};
 use super::{Failure, flag_or_variable};
 use crate::settings::Span;
 
@@ -103,11 +103,16 @@ pub(super) struct ServeArguments {
     #[command(flatten)]
     keys: KeyArguments,
 
-    /// A timer of the node, as for `jetwake node` (may be repeated).
+    /// A timer, such as heartbeat=50ms (may be repeated). The timers and their defaults are
+    /// election_min (4s), election_max (9s), heartbeat (1s), lost_quorum (10s), log_catchup_stall
+    /// (2s), catchup_start (5s), catchup_silence (30s), catchup_retry (2s), comparison_rest (10m;
+    /// 0s disables scrubbing) and comparison_turn (1s).
     #[arg(long = "timer", value_name = "NAME=DURATION", value_parser = timer)]
     timers: Vec<(String, Span)>,
 
-    /// A limit of the node, as for `jetwake node` (may be repeated).
+    /// A limit, such as message=64KiB, stored_bytes=-1 (unlimited) or batch_time=5s (may be
+    /// repeated). K, M and G are powers of 1000; KB, MB and GB, like KiB, MiB and GiB, are powers
+    /// of 1024. docs/limits.md lists all limits.
     #[arg(long = "limit", value_name = "NAME=VALUE", value_parser = limit)]
     limits: Vec<(String, toml::Value)>,
 
@@ -126,7 +131,7 @@ pub(super) struct ServeArguments {
 
     /// The memory budget of the process, such as 512MiB, or 0 for none [default: the lower of
     /// GOMEMLIMIT and the cgroup's limit].
-    #[arg(long, value_name = "SIZE", value_parser = super::node::size)]
+    #[arg(long, value_name = "SIZE", value_parser = super::flags::size)]
     max_memory: Option<u64>,
 
     /// Record every event of JetStream in a file, unencrypted, for `jetwake replay`.

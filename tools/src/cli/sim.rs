@@ -26,7 +26,7 @@ use jetwake_sim::story::Detail;
 use jetwake_sim::workload::{Groups, Options, Outcome, attempt_jetstream_on, attempt_on};
 use tracing::subscriber::NoSubscriber;
 
-use super::node::stop_signal;
+use super::signals::stop_signal;
 use super::{Failure, print_stderr};
 
 mod engine;
@@ -44,7 +44,7 @@ const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Run deterministic cluster simulations with fault injection and check the safety invariants.
 ///
-/// Each seed is one cluster under client load: the same core that `jetwake node` runs, with a
+/// Each seed is one cluster under client load: the same core that `jetwake serve` runs, with a
 /// simulated network, disks and clocks. The seed determines which faults occur, and when. The
 /// invariants are checked throughout the run, and again after the faults have ended and the cluster
 /// has settled: one leader per term, no acknowledgement before a quorum has the data on disk, no

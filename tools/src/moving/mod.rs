@@ -37,6 +37,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use async_nats::{Client, Event, ServerError};
 
+use crate::nats_client;
 use crate::transport::nats::NatsAccess;
 use progress::{say, warn};
 use side::Side;
@@ -172,7 +173,7 @@ async fn connect(access: &NatsAccess, from: &str, to: &str) -> Result<Client> {
             warn(why);
         }
     };
-    let client = access.connect("jetwake move", on_event).await?;
+    let client = nats_client::connect(access, "jetwake move", on_event).await?;
     // Only the old servers show their limits and their mappings.
     let is_on_new = client.server_info().domain.as_deref() == Some(to);
     ensure!(!is_on_new, "this is a server of {to}: connect to a server of {from}");

@@ -66,7 +66,10 @@ impl Observer {
             timers,
             groups: vec![GroupConfig { name: group.clone(), members: Vec::new(), kind }],
         };
-        let node = Node::new(config).expect("a plain group with a valid name");
+        let mut setup = jetwake::Setup::default();
+        setup.disk = jetwake::DiskFeatures::NONE;
+        setup.shared.push(jetwake::node::SharedGroup { group: GROUP, sync: None });
+        let node = Node::start(now, config, &setup).expect("a plain group with a valid name");
         let mut observer = Self { node, log: SortedMap::new(), refused: None };
         let disk = disk_before(group, entry);
         observer.handle(now, Event::Opened { group: GROUP, disk });

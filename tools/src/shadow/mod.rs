@@ -25,14 +25,13 @@ use serde::Serialize;
 use thiserror::Error;
 use tokio::sync::mpsc;
 
+use crate::nats_client;
 use crate::text::printable;
 use crate::transport::nats::{NatsAccess, NatsError};
 use copy::Copy;
 use follow::Comparator;
 use source::Source;
 
-#[doc(hidden)]
-pub use ShadowEvent as News;
 pub use compare::Divergence;
 
 /// Options for [`run`].
@@ -156,7 +155,7 @@ pub async fn run(
             let _ = sender.send(why.clone());
         }
     };
-    let client = access.connect("jetwake shadow", on_event).await?;
+    let client = nats_client::connect(access, "jetwake shadow", on_event).await?;
     let follow = async {
         let source = Source::find(client, &options.stream).await?;
         let (mut copy, mut compared) = (None, BTreeMap::new());

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 use super::ShadowError;
 use super::compare::{self, Divergence, ReplicaQueue, Versions};
 use super::source::Source;
-use crate::transport::nats::header_block;
+use crate::nats_client::header_block;
 
 /// Maximum messages and bytes per fetch. A server with this much queued is not fetched from.
 const MAX_MESSAGES: usize = 512;

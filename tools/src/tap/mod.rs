@@ -25,6 +25,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::decode::JsonEscaper;
+use crate::nats_client;
 use crate::text::printable;
 use crate::transport::nats::{NatsAccess, NatsError};
 use filter::{GroupFilter, LOOKUP_REQUEST, LOOKUP_SUBJECT};
@@ -140,7 +141,7 @@ pub async fn run(
     let out = &mut JsonEscaper(out);
     let (sender, events) = mpsc::unbounded_channel();
     let on_event = move |event: &Event| drop(sender.send(event.clone()));
-    let client = access.connect("jetwake tap", on_event).await?;
+    let client = nats_client::connect(access, "jetwake tap", on_event).await?;
     let recording = options.record.map(Recording::create).transpose()?;
     let mut subscriptions = Subscriptions::start(client, recording.is_some()).await?;
     let filter = GroupFilter::new(options.groups);

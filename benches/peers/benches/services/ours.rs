@@ -49,6 +49,10 @@ impl Network for Channels {
 struct Memory(MemoryDisk, UnboundedSender<Event>);
 
 impl Storage for Memory {
+    fn features(&self) -> jetwake::DiskFeatures {
+        jetwake::DiskFeatures::NONE
+    }
+
     fn perform(&mut self, command: Command) {
         self.0.perform(command);
         std::iter::from_fn(|| self.0.poll()).for_each(|event| drop(self.1.send(event)));

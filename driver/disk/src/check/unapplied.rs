@@ -38,9 +38,8 @@ struct Host {
 
 impl Host {
     fn new() -> Self {
-        let mut pace = Pace::default();
-        // With these, a stream without peers continues after a corrupt record.
-        pace.set_options(Options::recommended());
+        let mut disk = jetwake::DiskFeatures::NONE;
+        (disk.summaries, disk.erases) = (true, true);
         Self {
             now: Time::ZERO,
             limits: Limits::default(),
@@ -48,7 +47,7 @@ impl Host {
             random: Random::new(0),
             out: Outbox::new(),
             budget: Budget::new(0, 0),
-            pace,
+            pace: Pace::new(Options::default(), disk),
             batches: OpenBatches::default(),
         }
     }

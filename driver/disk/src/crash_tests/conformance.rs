@@ -67,9 +67,11 @@ impl DiskUnderTest for Machine {
     }
 
     fn setup(&mut self) -> Option<Setup> {
-        let mut setup = Setup::default();
-        setup.generations = Some(self.generations.clone());
-        Some(setup)
+        Some(Setup::default())
+    }
+
+    fn generations(&mut self) -> jetwake::bytes::Bytes {
+        self.generations.clone()
     }
 }
 

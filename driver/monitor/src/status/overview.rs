@@ -169,7 +169,7 @@ impl Survey {
             Some(Some(it)) if it.problems.is_empty() => (State::Healthy, Vec::new()),
             Some(Some(it)) => (State::Degraded, it.problems.clone()),
             // The route to a server that hangs closes within seconds.
-            Some(None) => (State::Unknown, vec!["it is slow, or runs an earlier release".into()]),
+            Some(None) => (State::Unknown, vec!["it is slow to report".into()]),
             None if self.asks_others => {
                 (State::Unavailable, vec!["no route to this server".into()])
             }

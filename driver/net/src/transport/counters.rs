@@ -81,9 +81,6 @@ impl fmt::Display for Counters {
 pub struct Drops {
     /// Messages for peers that could not be sent: too large, or with a subject that NATS forbids.
     pub messages_unsendable: Count,
-    /// Messages from NATS clients that `serve_nats_clients` dropped because a queue was full. The
-    /// core counts those that it refuses.
-    pub client_messages: Count,
     /// Answers and deliveries that could not be sent to their client.
     pub answers: Count,
     /// Times that the NATS connection for clients was lost.

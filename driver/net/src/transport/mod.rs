@@ -6,7 +6,6 @@
 //! loop iteration share a frame. The connection for NATS clients has its own queues; see
 //! [`Transport::client_events`].
 
-mod accounts;
 #[doc(hidden)]
 pub mod authorities;
 mod backpressure;
@@ -68,10 +67,7 @@ pub use outbox::{Lane, NotTaken, Outbox};
 pub(crate) use peer_link::{Dialed, dial};
 pub use redact::redact_urls;
 pub use reload::Reloader;
-#[doc(hidden)]
-pub use requester::Requester as Asker;
-#[doc(hidden)]
-pub use requester::published_bytes;
+pub(crate) use requester::published_bytes;
 pub use requester::{ClientRequest, Requester};
 pub use rights::Rights;
 #[doc(hidden)]
@@ -184,9 +180,6 @@ pub enum PeerTransport {
     External,
 }
 
-#[doc(hidden)]
-pub use PeerTransport as Way;
-
 /// The transport cannot start.
 #[derive(Debug, Error)]
 #[non_exhaustive]
@@ -262,10 +255,6 @@ pub struct Transport {
     nats: Option<Arc<nats::PeersLink>>,
     clients: Option<nats::ClientsLink>,
     local: Option<Box<dyn LocalClients>>,
-    /// The connections of further accounts, with their names.
-    accounts: Vec<(String, nats::ClientsLink)>,
-    #[cfg(feature = "nats")]
-    forwarding: Option<nats::compat::ForwardingLink>,
     address: SocketAddr,
     tasks: JoinSet<()>,
 }
@@ -371,19 +360,8 @@ impl Transport {
             }
         }
         tasks.spawn(reload::warn_of_expiry(Arc::clone(&shared)));
-        let transport = Self {
-            shared,
-            peer_names,
-            refusing,
-            nats,
-            clients: None,
-            local: None,
-            accounts: Vec::new(),
-            #[cfg(feature = "nats")]
-            forwarding: None,
-            address,
-            tasks,
-        };
+        let transport =
+            Self { shared, peer_names, refusing, nats, clients: None, local: None, address, tasks };
         Ok((transport, receiver))
     }
 
@@ -466,7 +444,7 @@ impl Transport {
 
     /// Waits until everything that was sent to peers and NATS clients has been written.
     pub async fn flushed(&self) {
-        for clients in self.clients.iter().chain(self.accounts.iter().map(|(_, link)| link)) {
+        if let Some(clients) = &self.clients {
             clients.flushed().await;
         }
         if let Some(nats) = &self.nats {

@@ -15,7 +15,7 @@ pub trait Requester: Debug + Send + Sync {
 
 /// The size of a published message in bytes; `None` for any other request.
 #[doc(hidden)]
-pub fn published_bytes(request: &Request) -> Option<usize> {
+pub(crate) fn published_bytes(request: &Request) -> Option<usize> {
     match request {
         Request::Publish { subject, header, payload } => {
             Some(subject.len() + header.len() + payload.len())

@@ -20,8 +20,7 @@ impl Transport {
         answer: impl Fn(ClientMessage) -> F + Send + 'static,
     ) -> Result<(), TransportError> {
         let service = nats::Service { access, streams: Vec::new(), api: false };
-        let mut link =
-            nats::ClientsLink::start(service, false, &self.shared, &mut self.tasks).await?;
+        let mut link = nats::ClientsLink::start(service, &self.shared, &mut self.tasks).await?;
         self.tasks.spawn(async move {
             loop {
                 link.ready(0).await;

@@ -1,8 +1,9 @@
 //! The transport's interface to NATS clients. Without a connection for them, its methods do nothing.
 
+use std::future::{pending, poll_fn};
 use std::task::{Context, Poll};
 
-use jetwake::command::{ClientCommand, Role};
+use jetwake::command::ClientCommand;
 use jetwake::event::ClientEvent;
 use jetwake::node::ClientCounters;
 use jetwake::options::ClientOptions;
@@ -10,13 +11,13 @@ use jetwake::options::ClientOptions;
 use super::{Transport, TransportError, nats};
 
 /// NATS clients that connect to this process. The methods do what those of [`Transport`] do for a
-/// leaf connection.
+/// connection to a NATS server.
 pub trait LocalClients: std::fmt::Debug + Send + Sync {
     /// See [`Transport::client_options`].
     fn options(&self) -> ClientOptions;
     /// See [`Transport::account_names`].
     fn accounts(&self) -> &[String];
-    /// See [`Transport::accounts_ready`].
+    /// See [`Transport::clients_ready`].
     fn poll_ready(&mut self, context: &mut Context<'_>, backlogs: &[u64]) -> Poll<()>;
     /// See [`Transport::account_events`].
     fn take_further(&mut self, backlog: &dyn Fn(u32) -> u64) -> Option<Vec<ClientEvent>>;
@@ -66,30 +67,7 @@ impl Transport {
         &mut self,
         service: nats::Service,
     ) -> Result<(), TransportError> {
-        self.serve_nats(service, false).await
-    }
-
-    /// Like [`connect_nats_clients`](Self::connect_nats_clients), but connects as a leaf node, which
-    /// can also deliver to consumers. The default port is 7422.
-    ///
-    /// # Errors
-    /// [`TransportError::Nats`] if the settings are invalid, or the server rejects the connection.
-    pub async fn serve_nats_leaf(
-        &mut self,
-        access: &nats::NatsAccess,
-    ) -> Result<(), TransportError> {
-        let service = nats::Service { access: access.clone(), streams: Vec::new(), api: true };
-        self.serve_nats(service, true).await
-    }
-
-    /// Serves NATS clients on a leaf connection, or else on a client connection.
-    #[doc(hidden)]
-    pub async fn serve_nats(
-        &mut self,
-        service: nats::Service,
-        leaf: bool,
-    ) -> Result<(), TransportError> {
-        let link = nats::ClientsLink::start(service, leaf, &self.shared, &mut self.tasks).await?;
+        let link = nats::ClientsLink::start(service, &self.shared, &mut self.tasks).await?;
         self.clients = Some(link);
         Ok(())
     }
@@ -100,15 +78,29 @@ impl Transport {
         local.or_else(|| Some(self.clients.as_ref()?.options.clone()))
     }
 
-    /// Waits until [`client_events`](Self::client_events) has events. Cancel safe.
-    pub async fn clients_ready(&mut self, backlog: u64) {
-        if let Some(clients) = &mut self.clients {
-            return clients.ready(backlog).await;
+    /// The number of accounts, including the global one.
+    pub fn account_count(&self) -> u32 {
+        self.local.as_ref().map_or(0, |local| local.accounts().len()) as u32 + 1
+    }
+
+    /// The names of the further accounts, which are numbered from 1.
+    pub fn account_names(&self) -> Vec<String> {
+        self.local.as_ref().map(|local| local.accounts().to_vec()).unwrap_or_default()
+    }
+
+    /// Waits until [`client_events`](Self::client_events) or [`account_events`](Self::account_events) has events.
+    /// `backlogs` has the core's `Node::account_backlog` of each account. Cancel safe.
+    pub async fn clients_ready(&mut self, backlogs: &[u64]) {
+        match (&mut self.local, &mut self.clients) {
+            (Some(local), _) => poll_fn(|context| local.poll_ready(context, backlogs)).await,
+            (None, Some(clients)) => clients.ready(backlogs.first().copied().unwrap_or(0)).await,
+            (None, None) => pending().await,
         }
-        if let Some(local) = &mut self.local {
-            return std::future::poll_fn(|context| local.poll_ready(context, &[backlog])).await;
-        }
-        std::future::pending().await
+    }
+
+    /// Like [`client_events`](Self::client_events), for the further accounts.
+    pub fn account_events(&mut self, backlog: impl Fn(u32) -> u64) -> Option<Vec<ClientEvent>> {
+        self.local.as_mut()?.take_further(&backlog)
     }
 
     /// Takes the next events of the NATS connection, in order. `backlog` is the core's
@@ -130,22 +122,14 @@ impl Transport {
         if let Some(local) = &mut self.local {
             return local.perform(command);
         }
-        let (clients, command) = match command {
-            ClientCommand::ForAccount(number, command) => {
-                let account = self.accounts.get_mut((number as usize).wrapping_sub(1));
-                (account.map(|(_, link)| link), *command)
-            }
-            command => (self.clients.as_mut(), command),
-        };
-        if let Some(clients) = clients {
+        if let Some(clients) = &mut self.clients {
             clients.perform(command);
         }
     }
 
     /// Ends a turn of the event loop, and writes its commands to the NATS connection together.
     pub fn flush_clients(&mut self) {
-        for clients in self.clients.iter_mut().chain(self.accounts.iter_mut().map(|(_, link)| link))
-        {
+        if let Some(clients) = &mut self.clients {
             clients.flush();
         }
         if let Some(local) = &mut self.local {
@@ -155,37 +139,20 @@ impl Transport {
 
     /// The reason why the connection for NATS clients is down, if it is. It names no credentials.
     pub fn nats_problem(&self) -> Option<String> {
-        let of_account = |(name, link): &(String, nats::ClientsLink)| {
-            Some(format!("account {name}: {}", link.problem()?))
-        };
-        self.clients.as_ref()?.problem().or_else(|| self.accounts.iter().find_map(of_account))
+        self.clients.as_ref()?.problem()
     }
 
     /// The ways in which the NATS server's setup keeps the node from serving clients correctly
     /// although it is connected, each with its remedy. They have been logged.
     pub fn nats_warnings(&self) -> Vec<String> {
-        let of_accounts = self.accounts.iter().flat_map(|(name, link)| {
-            link.warnings().into_iter().map(move |text| format!("account {name}: {text}"))
-        });
-        self.clients.iter().flat_map(nats::ClientsLink::warnings).chain(of_accounts).collect()
+        self.clients.as_ref().map(nats::ClientsLink::warnings).unwrap_or_default()
     }
 
-    /// Takes the core's `Node::client_counters` at the end of a turn. If a message has exceeded
-    /// `max_payload`, the transport finds out whether a new connection would have a higher limit.
+    /// Takes the core's `Node::client_counters` at the end of a turn. The transport warns of a
+    /// message that has exceeded `max_payload`.
     pub fn note_client_counters(&mut self, counters: &ClientCounters) {
         if let Some(clients) = &mut self.clients {
             clients.note_counters(counters);
         }
-    }
-
-    /// Records this node's role in a stream and whether it knows a leader. After
-    /// `serve_nats_clients`, these decide which node answers NATS clients.
-    pub fn note_role(&self, stream: &str, role: Role, has_leader: bool) {
-        #[cfg(feature = "nats")]
-        if let Some(forwarding) = &self.forwarding {
-            forwarding.note_role(stream, role, has_leader);
-        }
-        #[cfg(not(feature = "nats"))]
-        let _ = (stream, role, has_leader);
     }
 }

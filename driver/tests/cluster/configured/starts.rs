@@ -3,8 +3,8 @@
 use std::fs;
 
 use jetwake::trace::{Reader, Record, Replay};
-use jetwake_driver::server::Server;
-use jetwake_driver::settings::ServerConfig;
+use jetwake_tokio::server::Server;
+use jetwake_tokio::settings::ServerConfig;
 
 use super::server;
 use crate::settings::{JSON, SERVER, STREAM, write};
@@ -90,8 +90,8 @@ async fn a_recorded_run_begins_with_its_settings() {
     reader.push(&fs::read(&trace).expect("a trace"));
     let mut seeds = Vec::new();
     while let Some(record) = reader.next_record().expect("a sound trace") {
-        if let Record::Start(config) = &record {
-            seeds.push(config.seed);
+        if let Record::Start(start) = &record {
+            seeds.push(start.config.seed);
         }
         replay.record(record).expect("the same commands");
     }

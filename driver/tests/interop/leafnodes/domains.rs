@@ -213,7 +213,7 @@ async fn record(sites: &Sites, stored: &mut Vec<String>, count: usize) {
     for _ in 0..count {
         let number = stored.len().to_string();
         let headers =
-            HeaderMap::from_iter([(async_nats::header::NATS_MESSAGE_ID, number.as_str().into())]);
+            HeaderMap::from_iter([(async_nats::header::NATS_MESSAGE_ID, number.parse().unwrap())]);
         eventually("an ack at the edge", async || {
             let ack = client
                 .request_with_headers("log.a", headers.clone(), number.clone().into())

@@ -181,9 +181,9 @@ impl Builder {
         events: mpsc::UnboundedReceiver<Event>,
     ) -> Result<StorageServer<S>, StartError> {
         let Self { config, hub, .. } = self.finish();
-        if config.service().is_some() {
+        if config.settings.client_service().is_some() {
             let why = "not available with the application's own storage".into();
-            return Err(ConfigError { field: "nats_leaf or nats_clients".into(), why }.into());
+            return Err(ConfigError { field: "nats_clients".into(), why }.into());
         }
         StorageServer::assemble(&config, hub, Extension::default(), Some((storage, events))).await
     }

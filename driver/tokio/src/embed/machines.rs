@@ -277,7 +277,12 @@ mod tests {
         let name = GroupName::new("g").unwrap();
         let opener = Opener::new::<Directory>(true, |_| Ok(Directory::default()));
         let mut machines = Machines::default();
-        machines.open(&Node::new(config).unwrap(), (group, &name), ("", "g"), opener);
+        machines.open(
+            &Node::start(jetwake::Time::ZERO, config, &jetwake::Setup::default()).unwrap(),
+            (group, &name),
+            ("", "g"),
+            opener,
+        );
         machines.noted().await;
         let opened = Event::Opened { group, disk: Default::default() };
         assert_eq!(machines.admit(opened.clone()), None);

@@ -1,6 +1,7 @@
 //! The kinds of storage that a server can run on.
 
 use jetwake::memory::MemoryDisk;
+use jetwake::options::DiskFeatures;
 use jetwake::{Command, Event};
 use tokio::sync::mpsc;
 
@@ -28,6 +29,19 @@ impl<S> Drop for Backend<S> {
 }
 
 impl<S: Storage> Storage for Backend<S> {
+    fn features(&self) -> DiskFeatures {
+        match self {
+            Self::Own(own) => own.features(),
+            Self::Disk(disk) => disk.features(),
+            Self::Memory(..) => {
+                // Its pages would free no memory, and it cannot be restored.
+                let mut features = DiskFeatures::ALL;
+                (features.pages, features.generations) = (false, false);
+                features
+            }
+        }
+    }
+
     fn perform(&mut self, command: Command) {
         match self {
             Self::Own(own) => own.perform(command),

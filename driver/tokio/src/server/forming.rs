@@ -21,7 +21,7 @@ pub(super) fn start(
     let (settings, disk) = (&server.settings, opened.pop().unwrap_or_default());
     let own = Card {
         name: settings.name.clone(),
-        process: Some(randomness::draw()),
+        process: randomness::draw(),
         address: settings.listen.clone(),
         joins: jetstream.joins,
         ..Card::default()

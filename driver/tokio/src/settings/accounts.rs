@@ -1,48 +1,37 @@
-//! The `jetstream.accounts` key: further NATS accounts, each with a leaf connection and limits.
+//! The limits of the NATS accounts besides the global one.
 
 use std::collections::BTreeMap;
 
 use jetwake::config::ConfigError;
 use jetwake::event::{ClientEvent, Event};
 use jetwake::options::{AccountOptions, AccountQuota, Quotas, Tier};
-use serde::Deserialize;
 
 use super::{JetStream, ServerConfig};
-use crate::transport::nats::NatsAccess;
 
 /// The settings of an account. A limit of zero means unlimited, unless its field says otherwise.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Account {
-    /// The login of its leaf connection. `servers` and `ca` default to those of `nats_leaf`.
-    pub leaf: NatsAccess,
     /// Maximum streams.
     pub max_streams: u64,
     /// Maximum consumers of each stream.
     pub max_consumers: u64,
     /// Maximum bytes of its messages on each server, and maximum sum of its streams' `max_bytes`.
-    #[serde(deserialize_with = "super::jetstream::size")]
     pub max_bytes: Option<u64>,
     /// Maximum bytes that the replicas of its streams in memory hold or reserve in the whole cluster.
     /// Zero allows no such stream.
-    #[serde(deserialize_with = "super::jetstream::size")]
     pub max_memory: Option<u64>,
     /// The same for streams in files.
-    #[serde(deserialize_with = "super::jetstream::size")]
     pub max_file: Option<u64>,
     /// The highest `max_bytes` of a stream in memory.
-    #[serde(deserialize_with = "super::jetstream::size")]
     pub memory_max_stream_bytes: Option<u64>,
     /// The highest `max_bytes` of a stream in files.
-    #[serde(deserialize_with = "super::jetstream::size")]
     pub disk_max_stream_bytes: Option<u64>,
     /// Whether each stream must have `max_bytes`.
     pub max_bytes_required: bool,
     /// Maximum unacknowledged messages of a consumer.
     pub max_ack_pending: u32,
-    /// Limits by the number of replicas, which replace the others. No key of a file sets them.
-    #[serde(skip)]
+    /// Limits by the number of replicas, which replace the others.
     pub tiers: Vec<Tier>,
 }
 
@@ -94,45 +83,13 @@ impl ServerConfig {
         self.jetstream.iter().flat_map(|jetstream| &jetstream.accounts)
     }
 
-    /// The name and the connection of each account, in the order of their numbers.
-    pub(crate) fn account_connections(&self) -> Vec<(&str, NatsAccess)> {
-        let Some(global) = &self.nats_leaf else { return Vec::new() };
-        let complete = |mut access: NatsAccess| {
-            if access.servers.is_empty() {
-                access.servers = global
-                    .servers
-                    .iter()
-                    .flat_map(|list| list.split(','))
-                    .map(without_login)
-                    .collect();
-            }
-            access.ca = access.ca.or_else(|| global.ca.clone());
-            NatsAccess { domain: global.domain.clone(), ..access }
-        };
-        self.accounts()
-            .map(|(name, account)| (name.as_str(), complete(account.leaf.clone())))
-            .collect()
-    }
-
-    /// Checks the accounts' names and, unless a listener in this process serves them, their logins.
-    pub(crate) fn check_accounts(&self, has_listener: bool) -> Result<(), ConfigError> {
-        for (position, (name, Account { leaf, .. })) in self.accounts().enumerate() {
-            let files = [&leaf.credentials, &leaf.nkey, &leaf.certificate];
-            let has_login = leaf.user.is_some()
-                || files.iter().any(|file| file.is_some())
-                || !leaf.servers.is_empty() && leaf.servers.iter().all(|url| url.contains('@'));
+    /// Checks the number and the names of the accounts.
+    pub(crate) fn check_accounts(&self) -> Result<(), ConfigError> {
+        for (position, (name, _)) in self.accounts().enumerate() {
             let why = if !AccountOptions::is_valid_name(name) {
                 "expected a name of at most 64 letters, digits, '-' and '_'".into()
             } else if position >= AccountOptions::MAX_COUNT {
                 format!("expected at most {} accounts", AccountOptions::MAX_COUNT)
-            } else if has_listener {
-                continue;
-            } else if self.nats_leaf.is_none() {
-                "needs nats_leaf, the connection of the global account".into()
-            } else if leaf.domain.is_some() || leaf.prefix.is_some() {
-                "leaf cannot have a domain or a prefix: all accounts use those of nats_leaf".into()
-            } else if !has_login {
-                "leaf needs a user, credentials, an nkey or a certificate of that account".into()
             } else {
                 continue;
             };
@@ -152,10 +109,4 @@ impl ServerConfig {
         let quotas = quotas.filter(|it| *it != Quotas::default()).map(Box::new);
         accounts.into_iter().chain(quotas.map(ClientEvent::Quotas)).map(Event::Client)
     }
-}
-
-/// Removes the credentials from a URL.
-fn without_login(url: &str) -> String {
-    let Some((login, host)) = url.rsplit_once('@') else { return url.into() };
-    login.split_once("://").map_or_else(|| host.into(), |(scheme, _)| format!("{scheme}://{host}"))
 }

@@ -36,7 +36,7 @@ pub enum SettingsError {
     /// A field is missing or invalid.
     #[error("{field}: {why}")]
     Field {
-        /// The field's name in the file. Its flag has a similar name.
+        /// The field's name in the file.
         field: String,
         /// The value found and the value expected.
         why: String,

@@ -10,26 +10,35 @@ use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue, Deserializer, ValueDeserializer};
 
 use super::stream::{Stream, toml_keys};
-use super::{JetStream, RawSettings, SettingsError, Sources, resolve_path};
+use super::{JetStream, RawSettings, SettingsError, invalid_field, resolve_path};
+use crate::disk::KeySources;
 use crate::text::read_file;
 use crate::transport::nats::NatsAccess;
 
-impl Sources {
+const NO_LEAF_MODE: &str = "the leaf mode was removed: run `jetwake serve` or `jetwake_serve::Server` as a \
+                            leaf node of the NATS server, as docs/procedures/from-node.md describes";
+
+/// The contents of a settings file, before validation.
+#[derive(Default)]
+pub(super) struct SettingsFile {
+    /// All keys that have no field of their own here.
+    pub(super) raw: RawSettings,
+    pub(super) streams: Vec<Stream>,
+    pub(super) http: Option<String>,
+    pub(super) jetstream: Option<JetStream>,
+    pub(super) nats_system: Option<NatsAccess>,
+    pub(super) encryption: Option<KeySources>,
+}
+
+impl SettingsFile {
     /// Reads a file. Relative paths in it start at its directory.
     pub(super) fn read(path: &Path) -> Result<Self, SettingsError> {
-        let text = read_text(path)?;
-        // No TOML document starts with a brace. In a file that is neither, the name selects the error.
-        let is_named_json = path.extension().is_some_and(|it| it.eq_ignore_ascii_case("json"));
-        if text.trim_start().starts_with('{') || (is_named_json && DeTable::parse(&text).is_err()) {
-            let streams = vec![Stream::from_json(path, &text)?];
-            return Ok(Self { streams, is_json: true, ..Self::default() });
-        }
-        Toml { path, base: path.parent().unwrap_or(Path::new("")), text: &text }.parse()
+        Toml { path, base: path.parent().unwrap_or(Path::new("")), text: &read_text(path)? }.parse()
     }
 }
 
 /// Reads the JSON that `nats stream add --output` writes.
-pub(super) fn read_stream(path: &Path) -> Result<Stream, SettingsError> {
+fn read_stream(path: &Path) -> Result<Stream, SettingsError> {
     Stream::from_json(path, &read_text(path)?)
 }
 
@@ -46,13 +55,16 @@ struct Toml<'a> {
 }
 
 impl Toml<'_> {
-    fn parse(&self) -> Result<Sources, SettingsError> {
+    fn parse(&self) -> Result<SettingsFile, SettingsError> {
         let mut document = DeTable::parse(self.text).map_err(|error| self.invalid(error))?;
-        let (root, mut file) = (document.get_mut(), Sources::default());
+        let (root, mut file) = (document.get_mut(), SettingsFile::default());
+        if root.contains_key("nats_leaf") {
+            return invalid_field("nats_leaf", NO_LEAF_MODE);
+        }
         file.http = root.remove("http").map(|value| self.value(value)).transpose()?;
         let streams = root.remove("stream").map(|value| self.streams(value)).transpose()?;
-        let lists = ["nats", "nats_clients", "nats_leaf", "nats_system", "jetstream"]
-            .map(|name| (name, "servers"));
+        let lists =
+            ["nats", "nats_clients", "nats_system", "jetstream"].map(|name| (name, "servers"));
         for (section, key) in lists.into_iter().chain([("jetstream", "tags")]) {
             if let Some(DeValue::Table(table)) = root.get_mut(section).map(Spanned::get_mut)
                 && let Some(list) = table.get_mut(key)
@@ -61,12 +73,12 @@ impl Toml<'_> {
             }
         }
         let jetstream = root.remove("jetstream").map(|value| self.jetstream(value)).transpose()?;
-        file.nats_leaf = root.remove("nats_leaf").map(|value| self.leaf(value)).transpose()?;
-        file.nats_system = root.remove("nats_system").map(|value| self.leaf(value)).transpose()?;
+        file.nats_system =
+            root.remove("nats_system").map(|value| self.access(value)).transpose()?;
         file.encryption = root.remove("encryption").map(|value| self.value(value)).transpose()?;
-        file.overrides = RawSettings::deserialize(Deserializer::from(document))
+        file.raw = RawSettings::deserialize(Deserializer::from(document))
             .map_err(|error| self.invalid(error))?;
-        (file.streams, file.meta) = (streams.unwrap_or_default(), jetstream.flatten());
+        (file.streams, file.jetstream) = (streams.unwrap_or_default(), jetstream.flatten());
         file.resolve_paths(self.base)?;
         Ok(file)
     }
@@ -75,13 +87,16 @@ impl Toml<'_> {
     fn jetstream(&self, value: Spanned<DeValue<'_>>) -> Result<Option<JetStream>, SettingsError> {
         match value.get_ref() {
             DeValue::Boolean(enabled) => Ok(enabled.then(JetStream::default)),
+            DeValue::Table(table) if table.contains_key("accounts") => {
+                invalid_field("jetstream.accounts", NO_LEAF_MODE)
+            }
             DeValue::Table(_) => self.value(value).map(Some),
             _ => Err(self.at(value.span(), "jetstream: expected true, false or a section")),
         }
     }
 
     /// Reads a URL, a list of URLs or a section.
-    fn leaf(&self, mut value: Spanned<DeValue<'_>>) -> Result<NatsAccess, SettingsError> {
+    fn access(&self, mut value: Spanned<DeValue<'_>>) -> Result<NatsAccess, SettingsError> {
         string_to_list(&mut value);
         match value.get_ref() {
             DeValue::Array(_) => {

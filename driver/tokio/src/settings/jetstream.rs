@@ -54,11 +54,13 @@ pub struct JetStream {
     pub duplicate_window: Option<super::Span>,
     /// Whether all ack and flow control subjects name the domain and the account.
     pub js_ack_fc_v2: bool,
-    /// The NATS accounts that the cluster serves besides the global one, by name.
+    /// The accounts that `jetwake-serve` has besides the global one, by name. No key of a file sets them.
+    #[doc(hidden)]
+    #[serde(skip)]
     pub accounts: BTreeMap<String, Account>,
 }
 
-pub(super) fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
     let bytes = units::size(&Value::deserialize(deserializer)?).map_err(D::Error::custom)?;
     let negative = |_| D::Error::custom(format!("found {bytes}, expected 0 or more"));
     u64::try_from(bytes).map(Some).map_err(negative)

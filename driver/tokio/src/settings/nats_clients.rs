@@ -1,4 +1,4 @@
-//! Validates `[nats_clients]` or `[nats_leaf]`, and lists the streams that are served to NATS clients.
+//! Validates `[nats_clients]`, and lists the streams that are served to NATS clients.
 
 use jetwake::config::{GroupConfig, GroupKind};
 use jetwake::subject::collide;
@@ -12,23 +12,22 @@ use crate::transport::nats::{NatsAccess, ServedStream, Service};
 /// replies.
 const RESERVED: [&str; 5] = ["$JS.>", "$JSC.>", "$NRG.>", "$SYS.>", "_INBOX.>"];
 
-/// Builds the service for a section. `all` holds the cluster's streams, including those that this
+/// Builds the service. `all` holds the cluster's streams, including those that this
 /// node does not store.
 pub(super) fn service(
-    section: &str,
     access: NatsAccess,
     all: &[Stream],
     settings: &Settings,
 ) -> Result<Service, SettingsError> {
     if access.servers.is_empty() {
         return invalid_field(
-            format!("{section}.servers"),
+            "nats_clients.servers",
             "missing, expected URLs such as \"nats://127.0.0.1:4222\"",
         );
     }
     if access.prefix.is_some() {
         return invalid_field(
-            format!("{section}.prefix"),
+            "nats_clients.prefix",
             "not supported: client subjects have no prefix",
         );
     }
@@ -59,7 +58,7 @@ pub(super) fn service(
     Ok(Service { access, streams, api: true })
 }
 
-#[cfg(all(test, feature = "nats"))]
+#[cfg(test)]
 mod tests {
     use super::super::RawSettings;
     use super::*;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{SettingsError, Sources, check_text, invalid_field};
+use super::{SettingsError, SettingsFile, check_text, invalid_field};
 use crate::LOG;
 
 /// Resolves the value of a field to a path. A leading `~` is the home directory, and a relative
@@ -28,11 +28,11 @@ pub fn resolve_path(field: &str, base: &Path, path: &Path) -> Result<PathBuf, Se
     }
 }
 
-impl Sources {
+impl SettingsFile {
     /// Applies [`resolve_path`] to every path.
     pub(super) fn resolve_paths(&mut self, base: &Path) -> Result<(), SettingsError> {
-        let mut paths = Vec::from_iter(self.overrides.dir.as_mut().map(|dir| ("dir", dir)));
-        if let Some(tls) = &mut self.overrides.tls {
+        let mut paths = Vec::from_iter(self.raw.dir.as_mut().map(|dir| ("dir", dir)));
+        if let Some(tls) = &mut self.raw.tls {
             let (ca, certificate, key) = (&mut tls.ca, &mut tls.certificate, &mut tls.key);
             paths.extend([("tls.ca", ca), ("tls.certificate", certificate), ("tls.key", key)]);
         }
@@ -40,20 +40,20 @@ impl Sources {
             let files = keys.key_file.iter_mut().chain(&mut keys.previous_key_file);
             paths.extend(files.map(|file| ("encryption", file)));
         }
+        let connections = [
+            #[cfg(feature = "nats")]
+            ("nats", &mut self.raw.nats),
+            #[cfg(feature = "nats")]
+            ("nats_clients", &mut self.raw.nats_clients),
+            ("nats_system", &mut self.nats_system),
+        ];
+        for (field, access) in connections {
+            paths.extend(
+                access.iter_mut().flat_map(|access| access.paths()).map(|path| (field, path)),
+            );
+        }
         for (field, path) in paths {
             *path = resolve_path(field, base, path)?;
-        }
-        let accounts = self.meta.iter_mut().flat_map(|it| it.accounts.values_mut());
-        for path in accounts.flat_map(|account| account.leaf.paths()) {
-            *path = resolve_path("jetstream.accounts", base, path)?;
-        }
-        for path in self.nats_system.iter_mut().flat_map(|access| access.paths()) {
-            *path = resolve_path("nats_system", base, path)?;
-        }
-        for (field, access) in self.connections() {
-            for path in access.into_iter().flat_map(|access| access.paths()) {
-                *path = resolve_path(field, base, path)?;
-            }
         }
         Ok(())
     }

@@ -6,13 +6,11 @@ use std::path::{Path, PathBuf};
 use jetwake::Setup;
 use jetwake::config::{Config, ConfigError, GroupKind};
 use jetwake::event::{ClientEvent, Event};
-use jetwake::ids::GroupId;
 use jetwake::options::{ClientOptions, Options};
 use serde_json::{Value, json};
 
-use super::{JetStream, RawSettings, Settings, SettingsError, Sources};
-use crate::transport::PeerTransport;
-use crate::transport::nats::{NatsAccess, ServedStream, Service};
+use super::{JetStream, Settings, SettingsError, SettingsFile};
+use crate::transport::nats::NatsAccess;
 
 /// The validated configuration of a server: [`Settings`], and the options that it has no field for.
 ///
@@ -26,9 +24,6 @@ pub struct ServerConfig {
     pub http: Option<String>,
     /// The node's membership in the meta group, if clients may create streams at run time.
     pub jetstream: Option<JetStream>,
-    /// The NATS server whose clients the node serves over a leaf connection. It excludes
-    /// `settings.nats_clients`.
-    pub nats_leaf: Option<NatsAccess>,
     /// A login in the system account of a NATS server, in which the node answers monitoring requests.
     pub nats_system: Option<NatsAccess>,
     /// The keys of the data directory, if it is encrypted.
@@ -44,24 +39,17 @@ pub struct ServerConfig {
     /// The routes from which `jetwake serve` finds its peers and the members of its meta group.
     #[doc(hidden)]
     pub routing: Option<crate::transport::discovery::Routing>,
-    /// The streams of the settings file, including those that this node does not store. Empty
-    /// without `nats_leaf`.
-    pub(super) leaf_streams: Vec<ServedStream>,
 }
 
 impl From<Settings> for ServerConfig {
     fn from(settings: Settings) -> Self {
-        let (http, jetstream, nats_leaf, nats_system, encryption, trace, leaf_streams) =
-            Default::default();
         Self {
             settings,
-            http,
-            jetstream,
-            nats_leaf,
-            nats_system,
-            encryption,
-            trace,
-            leaf_streams,
+            http: None,
+            jetstream: None,
+            nats_system: None,
+            encryption: None,
+            trace: None,
             threads: None,
             max_memory: None,
             routing: None,
@@ -70,31 +58,13 @@ impl From<Settings> for ServerConfig {
 }
 
 impl ServerConfig {
-    /// Reads and validates a settings file. Relative paths in it start at its directory. Unlike
-    /// [`load`](Self::load), it needs no stream, because the application may add state machines.
+    /// Reads and validates a settings file. Relative paths in it start at its directory. It
+    /// needs no stream, because the application may add state machines.
     ///
     /// # Errors
     /// [`SettingsError`] names the file and line, or the field.
     pub fn read(path: &Path) -> Result<Self, SettingsError> {
-        Sources::read(&super::resolve_path("config", Path::new(""), path)?)?
-            .validate_for_application()
-    }
-
-    /// Combines a settings file with `overrides`, as [`RawSettings::or`] does, and validates the
-    /// result.
-    ///
-    /// Each of `stream_files` holds one stream in NATS's JSON and counts as a stream of
-    /// `overrides`. If `file` is such a JSON file too, its stream is added to the others.
-    ///
-    /// # Errors
-    /// [`SettingsError`] names the file and line, or the field.
-    pub fn load(
-        file: Option<&Path>,
-        overrides: RawSettings,
-        stream_files: &[PathBuf],
-    ) -> Result<Self, SettingsError> {
-        let (file, stream_files) = (file.map(Path::to_owned), stream_files.to_vec());
-        Sources { file, overrides, stream_files, ..Sources::default() }.load()
+        SettingsFile::read(&super::resolve_path("config", Path::new(""), path)?)?.validate()
     }
 
     /// Builds the core's configuration. The meta group follows the groups of the streams.
@@ -102,13 +72,6 @@ impl ServerConfig {
         let mut config = self.settings.config(seed);
         if let Some(jetstream) = &self.jetstream {
             config.groups.push(jetstream.group(&self.settings, self.routing.is_some())?);
-        }
-        if let Some(leaf) = &self.nats_leaf {
-            if self.settings.client_service().is_some() {
-                let why = "cannot be combined with nats_clients".into();
-                return Err(ConfigError { field: "nats_leaf".into(), why });
-            }
-            config.domain = leaf.domain.clone().unwrap_or_default();
         }
         Ok(config)
     }
@@ -118,24 +81,17 @@ impl ServerConfig {
     pub(crate) fn setup(&self, clients: Option<ClientOptions>) -> (Setup, Vec<Event>) {
         let mut setup = Setup::default();
         setup.options = self.options(clients);
-        let mut shared = BTreeSet::from_iter((0..).map(GroupId).take(self.settings.groups.len()));
+        setup.shared = self.settings.shared_groups();
         let mut events = Vec::from_iter(self.accounts_event());
-        for event in self.settings.assigned() {
-            match event {
-                Event::SelfManaged { group } => _ = shared.remove(&group),
-                other => events.push(other),
-            }
-        }
-        setup.shared.extend(shared);
+        events.extend(self.settings.first_events());
         let has_long_acks = self.jetstream.as_ref().is_some_and(|it| it.js_ack_fc_v2);
-        events.extend(has_long_acks.then_some(Event::Client(ClientEvent::UseLongAckSubjects)));
+        events.extend(has_long_acks.then_some(Event::Client(ClientEvent::LongAckSubjects(true))));
         events.extend(crate::runtime::serve_only_handles(&mut setup.options));
         (setup, events)
     }
 
     fn options(&self, mut clients: Option<ClientOptions>) -> Options {
-        let mut options = Options::recommended();
-        options.one_way_commits = matches!(self.settings.way, PeerTransport::Direct);
+        let mut options = Options::default();
         options.server = self.capacity();
         // The settings have no creation time, and that of the data directory survives a restart.
         let born = self.settings.dir.metadata().and_then(|metadata| metadata.created()).ok();
@@ -145,12 +101,6 @@ impl ServerConfig {
         }
         options.clients = clients;
         options
-    }
-
-    /// The service for NATS clients, if there is one. It is on a leaf connection with `nats_leaf`.
-    pub(crate) fn service(&self) -> Option<Service> {
-        let leaf = |access| Service { access, streams: self.leaf_streams.clone(), api: true };
-        self.nats_leaf.clone().map(leaf).or_else(|| self.settings.client_service().cloned())
     }
 
     /// Names the settings that differ in `new` and that a running server cannot change.
@@ -165,7 +115,6 @@ impl ServerConfig {
             ("listen", old.listen != new.listen),
             ("http", old_server.http != new_server.http),
             ("jetstream", old_server.meta_options() != new_server.meta_options()),
-            ("nats_leaf", old_server.nats_leaf != new_server.nats_leaf),
             ("nats_system", old_server.nats_system != new_server.nats_system),
             ("encryption", old_server.encryption != new_server.encryption),
             ("dir", old.dir != new.dir),

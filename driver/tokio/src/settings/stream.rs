@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use jetwake::cluster::stream_check;
+use jetwake::api::{check_stream, check_update};
 use jetwake::stream::check_config;
 use jetwake::wire::{StreamConfig, SubjectTransform};
 use serde::Deserialize;
@@ -235,7 +235,7 @@ impl Stream {
         }
         if config.sealed {
             // Sealing is an update in NATS, and overrides the options that would remove messages.
-            stream_check::check_update(&config.clone(), &mut config)
+            check_update(&config.clone(), &mut config)
                 .map_err(|error| self.error("sealed", error.description))?;
         }
         Ok(config)
@@ -323,6 +323,6 @@ fn check_as_nats_server(options: &Options) -> Result<StreamConfig, String> {
     if config.max_age == 0 || !options.contains_key("duplicate_window") {
         config.duplicate_window = 0;
     }
-    stream_check::check(&mut config, false).map_err(|error| error.description.to_string())?;
+    check_stream(&mut config, false).map_err(|error| error.description.to_string())?;
     Ok(config)
 }

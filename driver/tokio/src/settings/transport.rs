@@ -19,18 +19,6 @@ pub enum RawTransport {
     Nats,
 }
 
-impl std::str::FromStr for RawTransport {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text {
-            "tcp" => Ok(Self::Tcp),
-            #[cfg(feature = "nats")]
-            "nats" => Ok(Self::Nats),
-            _ => Err("expected tcp, or nats if built with the `nats` feature".into()),
-        }
-    }
-}
-
 /// Checks that `transport` and `[nats]` agree, and returns the transport.
 #[cfg(feature = "nats")]
 pub(super) fn select(raw: &RawSettings) -> Result<PeerTransport, SettingsError> {

@@ -27,7 +27,7 @@ pub fn catchup_cluster(input: &[u8]) {
         setup.limits.snapshot_part = ByteCount::new(100);
         setup.disk.whole_snapshots = 0;
     }
-    let mut cluster = Cluster::self_managed(seed.into(), setup);
+    let mut cluster = Cluster::new(seed.into(), setup);
     let (leader, patience) = (cluster.wait_for_leader(GROUP), cluster.patience());
     let member = cluster.followers(GROUP)[0];
     cluster.crash(member);

@@ -35,7 +35,8 @@ impl Replica for Lone {
 
 impl Receiving for Lone {
     fn follow(settings: Config) -> Self {
-        let mut node = Self::start(settings, LoneDisk::default());
+        let mut node =
+            Self::start_with(settings, LoneDisk::default(), jetwake_sim::lone::shared_setup());
         let leader = Append::by("n2", 1).after(1, COVERED).commit(COVERED);
         node.hear(&leader);
         node.feed(&leader.snapshot(snapshot().state.to_bytes(), &MEMBERS));
@@ -52,7 +53,8 @@ impl Receiving for Lone {
 
 impl Serving for Lone {
     fn lead(settings: Config) -> Self {
-        let mut node = Self::start(settings, LoneDisk::default());
+        let mut node =
+            Self::start_with(settings, LoneDisk::default(), jetwake_sim::lone::shared_setup());
         node.elect(&["n2"]);
         node
     }

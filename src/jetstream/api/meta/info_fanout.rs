@@ -36,7 +36,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// One client's info or list request, and the responses collected for it.
 #[doc(alias = "fanout")]
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Gathering {
+pub(crate) struct Gathering {
     /// The client's request.
     pub request: RequestId,
     /// The client.
@@ -56,7 +56,7 @@ pub struct Gathering {
 /// The info received so far for each stream or consumer, by name.
 #[doc(alias = "responses")]
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Told {
+pub(crate) enum Told {
     /// Stream info.
     Streams(SortedMap<String, Option<Box<StreamInfo>>>),
     /// A stream name, and the info of its consumers.
@@ -93,7 +93,7 @@ impl Told {
 
 impl Gathering {
     /// The info subjects of the streams or consumers that have not responded yet.
-    pub fn subjects(&self) -> Vec<Subject> {
+    pub(crate) fn subjects(&self) -> Vec<Subject> {
         let account = self.client.service_account();
         match &self.told {
             Told::Streams(responses) => {
@@ -107,7 +107,7 @@ impl Gathering {
     }
 
     /// Whether every response has arrived.
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         match &self.told {
             Told::Streams(responses) => unanswered(responses).next().is_none(),
             Told::Consumers(_, responses) => unanswered(responses).next().is_none(),
@@ -115,7 +115,7 @@ impl Gathering {
     }
 
     /// Builds the client's response from the info collected.
-    pub fn answer(self, assignments: &Assignments) -> Bytes {
+    pub(crate) fn answer(self, assignments: &Assignments) -> Bytes {
         let Self { client, kind, page, mut untold, told, .. } = self;
         let key =
             |name: &str| StreamKey { account: client.service_account().into(), name: name.into() };
@@ -197,7 +197,7 @@ fn known<T>(
 
 /// All scatter-gather requests in progress, by reply inbox.
 #[derive(Debug, Default)]
-pub struct Gatherings {
+pub(crate) struct Gatherings {
     open: SortedMap<Subject, (Time, Gathering)>,
     /// The total number of streams and consumers that they cover.
     assets: usize,
@@ -209,19 +209,19 @@ impl Gatherings {
     /// Whether another request fits, if all together may cover at most `max_assets` streams and
     /// consumers. A request always fits if nothing else is pending.
     #[doc(alias = "has_capacity")]
-    pub fn have_room(&self, gathering: &Gathering, max_assets: usize) -> bool {
+    pub(crate) fn have_room(&self, gathering: &Gathering, max_assets: usize) -> bool {
         self.assets == 0 || self.assets + gathering.told.len() <= max_assets
     }
 
     /// Starts tracking a request whose responses will arrive at `inbox`.
-    pub fn begin(&mut self, now: Time, inbox: Subject, gathering: Gathering) {
+    pub(crate) fn begin(&mut self, now: Time, inbox: Subject, gathering: Gathering) {
         self.assets += gathering.told.len();
         self.next = self.next.or(Some(now + RETRY_INTERVAL));
         self.open.insert(inbox, (now + RESPONSE_TIMEOUT, gathering));
     }
 
     /// Whether responses are expected at `inbox`.
-    pub fn await_at(&self, inbox: &Subject) -> bool {
+    pub(crate) fn await_at(&self, inbox: &Subject) -> bool {
         self.open.contains_key(inbox)
     }
 
@@ -229,7 +229,7 @@ impl Gatherings {
     ///
     /// # Errors
     /// The response cannot be decoded.
-    pub fn hear(
+    pub(crate) fn hear(
         &mut self,
         inbox: &Subject,
         payload: &Bytes,
@@ -242,7 +242,7 @@ impl Gatherings {
 
     /// If a retry is due, returns the inboxes whose requests have timed out. The caller ends those
     /// and resends the others.
-    pub fn overdue(&mut self, now: Time) -> Option<Vec<Subject>> {
+    pub(crate) fn overdue(&mut self, now: Time) -> Option<Vec<Subject>> {
         self.next.filter(|next| *next <= now)?;
         self.next = Some(now + RETRY_INTERVAL);
         let over = self.open.iter().filter(|(_, (until, _))| *until <= now);
@@ -250,7 +250,7 @@ impl Gatherings {
     }
 
     /// Stops tracking the request at `inbox`, and returns it.
-    pub fn end(&mut self, inbox: &Subject) -> Option<Gathering> {
+    pub(crate) fn end(&mut self, inbox: &Subject) -> Option<Gathering> {
         let (_, gathering) = self.open.remove(inbox)?;
         self.assets -= gathering.told.len();
         self.next = self.next.filter(|_| !self.open.is_empty());
@@ -258,12 +258,12 @@ impl Gatherings {
     }
 
     /// The requests in progress.
-    pub fn iter(&self) -> impl Iterator<Item = (&Subject, &Gathering)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Subject, &Gathering)> {
         self.open.iter().map(|(inbox, (_, gathering))| (inbox, gathering))
     }
 
     /// The time of the next retry and timeout check.
-    pub const fn deadline(&self) -> Option<Time> {
+    pub(crate) const fn deadline(&self) -> Option<Time> {
         self.next
     }
 }

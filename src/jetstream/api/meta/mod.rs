@@ -4,7 +4,7 @@
 //! their results. `queries` answers the other requests with `info_fanout`, `refusals` confirms a "not found",
 //! `restore` assigns the streams of backups, and `servers` publishes the advisories about servers.
 
-pub mod info_fanout;
+pub(crate) mod info_fanout;
 mod machines;
 mod proposals;
 pub(super) mod queries;

@@ -16,7 +16,6 @@ use super::refusals::{Refusal, Refusals};
 use crate::cluster::assignments::StreamKey;
 use crate::cluster::consumer_group::replicas;
 use crate::cluster::info_request::{Topic, info_subject};
-use crate::cluster::levels::{consumer_level, stream_level};
 use crate::cluster::meta::Meta;
 use crate::cluster::proposal::Decided;
 use crate::cluster::watches;
@@ -105,7 +104,7 @@ impl ApiChange {
             {
                 Err(ApiError::CLUSTER_SERVER_NOT_MEMBER)
             }
-            request => groups.pace.outdated.check(|| needs_upgrade(request, account)),
+            _ => Ok(()),
         }
     }
 
@@ -300,20 +299,4 @@ pub(super) fn decide(
         meta.proposed(decided, waiting);
     }
     Ok(())
-}
-
-/// The API level of the previous release.
-const PREVIOUS_LEVEL: u32 = 3;
-
-/// Whether a server of the previous release would keep the result of a request offline, or offer it
-/// to the wrong account.
-fn needs_upgrade(request: &ApiRequest, account: &str) -> bool {
-    match request {
-        ApiRequest::CreateStream { .. } if account != ClientInfo::GLOBAL_ACCOUNT => true,
-        ApiRequest::CreateStream { config, .. } | ApiRequest::UpdateStream { config, .. } => {
-            stream_level(config) > PREVIOUS_LEVEL
-        }
-        ApiRequest::CreateConsumer { config, .. } => consumer_level(config) > PREVIOUS_LEVEL,
-        _ => false,
-    }
 }

@@ -11,7 +11,7 @@ use crate::cluster::assignments::StreamKey;
 use crate::cluster::inflight::Foresight;
 use crate::cluster::levels::note_consumer_level;
 use crate::cluster::meta::Meta;
-pub use crate::cluster::proposal::{Decided, Waiting};
+pub(crate) use crate::cluster::proposal::{Decided, Waiting};
 use crate::cluster::servers::Servers;
 use crate::ids::{PeerId, RequestId};
 use crate::jetstream::api::request::ApiRequest;

@@ -8,7 +8,7 @@ use alloc::format;
 use alloc::string::String;
 
 use super::origin_check::{check_origins, check_republish};
-pub use crate::cluster::configs::fixed;
+pub(crate) use crate::cluster::configs::fixed;
 use crate::internal::filter_tree::FilterTree;
 use crate::stream::check_assigned;
 use crate::subject::{collide, is_subset, is_valid_filter};
@@ -28,7 +28,7 @@ pub(super) const MAX_METADATA_LEN: usize = 128 * 1024;
 const MAX_REPLICAS: i64 = 5;
 
 /// Whether `name` is a valid stream or consumer name. Upstream: `isValidName`.
-pub fn is_valid_name(name: &str) -> bool {
+pub(crate) fn is_valid_name(name: &str) -> bool {
     let bad = |c: char| matches!(c, ' ' | '\t' | '\r' | '\n' | '\x0c' | '.' | '*' | '>');
     !name.is_empty() && !name.contains(bad)
 }
@@ -60,7 +60,7 @@ pub fn check(config: &mut StreamConfig, pedantic: bool) -> Result<(), ApiError> 
 ///
 /// # Errors
 /// [`ApiError::STREAM_INVALID_CONFIG`], which names the field.
-pub fn check_supported(config: &StreamConfig) -> Result<(), ApiError> {
+pub(crate) fn check_supported(config: &StreamConfig) -> Result<(), ApiError> {
     check_assigned(config).map_err(|error| invalid(&format!("{error}")))
 }
 

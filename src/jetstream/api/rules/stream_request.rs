@@ -30,7 +30,7 @@ use crate::wire::{
 
 /// A client's request to create or update a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StreamRequest {
+pub(crate) struct StreamRequest {
     /// The account and name.
     pub key: StreamKey,
     /// The requested configuration.
@@ -45,7 +45,7 @@ pub struct StreamRequest {
 
 /// The cluster state and limits on which a decision is based.
 #[derive(Clone, Copy, Debug)]
-pub struct Grounds<'a> {
+pub(crate) struct Grounds<'a> {
     /// The assignments, including proposals in flight.
     pub foresight: Foresight<'a>,
     /// The members of the meta group.
@@ -85,7 +85,7 @@ pub(super) fn count(config: &StreamConfig) -> usize {
 ///
 /// # Errors
 /// The error that nats-server returns.
-pub fn create(
+pub(crate) fn create(
     request: StreamRequest,
     grounds: Grounds<'_>,
     random: &mut Random,
@@ -192,7 +192,7 @@ fn create_group(
 ///
 /// # Errors
 /// The error that nats-server returns.
-pub fn update(
+pub(crate) fn update(
     request: StreamRequest,
     grounds: Grounds<'_>,
     random: &mut Random,
@@ -398,7 +398,7 @@ pub(super) fn replace_peer(
 ///
 /// # Errors
 /// [`ApiError::STREAM_NOT_FOUND`].
-pub fn remove(
+pub(crate) fn remove(
     key: &StreamKey,
     client: Option<ClientInfo>,
     foresight: Foresight<'_>,

@@ -79,19 +79,9 @@ pub struct Vitals {
 pub(crate) struct Revision(pub(crate) u8);
 
 impl Revision {
-    /// Consumer operations 243 and 244, and the reservations in a consumer's snapshot.
-    pub(crate) const RESERVATIONS: Self = Self(1);
-    /// The routers hold requests for a leader's successor.
-    pub(crate) const HOLDS: Self = Self(2);
-    /// Consumer operation 242, and the kept keys in a consumer's snapshot.
-    pub(crate) const KEPT_KEYS: Self = Self(3);
-    /// Consumer operation 241, the trail in a consumer's snapshot, and the cut of a mirror.
-    pub(crate) const TRAILS: Self = Self(4);
-    /// The message ids in a stream's snapshot.
-    pub(crate) const MESSAGE_IDS: Self = Self(5);
-    /// A watch that has moved begins as of its creation.
-    pub(crate) const MOVED_WATCHES: Self = Self(6);
-    pub(crate) const CURRENT: Self = Self::MOVED_WATCHES;
+    /// That of release 0.4.0. A node refuses a peer with a lower one.
+    pub(crate) const OLDEST: Self = Self(6);
+    pub(crate) const CURRENT: Self = Self(6);
 }
 
 impl Vitals {

@@ -97,7 +97,7 @@ fn is_same(one: &Bytes, other: &Bytes) -> bool {
 pub(crate) struct Survival {
     pub(crate) items: Vec<Item>,
     /// The positions in `items` for each sequence, or for each index of a plain group.
-    places: SortedMap<u64, SmallVec<[usize; 2]>>,
+    places: SortedMap<u64, SmallVec<usize, 2>>,
 }
 
 impl Survival {

@@ -22,10 +22,10 @@ use crate::story::Detail;
 use crate::wording;
 
 impl Cluster {
-    /// Restarts a machine of a [self-managed](Self::self_managed) cluster with its own settings for
+    /// Restarts a machine with its own settings for
     /// the first group, which must be a stream.
     pub fn restart_with(&mut self, machine: Machine, settings: StreamConfig) {
-        self.own_settings.get_or_insert_default().insert(machine, settings);
+        self.own_settings.insert(machine, settings);
         self.crash(machine);
         self.restart(machine);
     }
@@ -41,7 +41,7 @@ impl Cluster {
         let of_start = u64::from(incarnation) << 8 | machine.0 as u64;
         let seed = Dice::new(self.seed ^ of_start.wrapping_mul(0x9e37_79b9_7f4a_7c15)).bits();
         let mut config = self.setup.config(machine, seed);
-        if let Some(own) = self.own_settings.as_ref().and_then(|own| own.get(&machine)) {
+        if let Some(own) = self.own_settings.get(&machine) {
             config.groups[0].kind = GroupKind::Stream(own.clone());
         }
         match self.create_node(machine, config) {
@@ -63,12 +63,6 @@ impl Cluster {
             let disk = self.disks[machine.0].opened(group);
             self.observe(machine, &Seen::Started { group, opened: &disk });
             self.start_plain(machine, group);
-            if self.is_self_managed(group)
-                && !self.recovers_groups()
-                && self.incarnations[machine.0] == incarnation
-            {
-                self.deliver(machine, Event::SelfManaged { group });
-            }
             if self.incarnations[machine.0] == incarnation {
                 self.deliver(machine, Event::Opened { group, disk });
             }

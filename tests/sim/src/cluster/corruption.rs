@@ -111,7 +111,7 @@ impl Cluster {
     /// They stay on its disk until it does, because it may also repair the record.
     pub(super) fn note_corrupt_records(&mut self, machine: Machine) {
         let disk = &self.disks[machine.0];
-        for group in disk.groups().filter(|_| self.driver.is_some()) {
+        for group in disk.groups() {
             let Some(log) = disk.durable_log(group) else { continue };
             if let Some(index) = log.first_corrupt() {
                 self.ledger.lost(machine, group, index, false);

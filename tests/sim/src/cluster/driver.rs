@@ -1,5 +1,5 @@
-//! The additions of the program's driver to a node: its options, and the events that its disk and its
-//! clock report on their own. A scripted cluster has no driver, and its nodes get none of these.
+//! The additions of the program's driver to a node: its setup, and the events that its disk and its
+//! clock report on their own.
 
 use std::num::NonZeroUsize;
 
@@ -8,8 +8,8 @@ use jetwake::config::{Config, ConfigError, GroupKind};
 use jetwake::event::{Event, StateMachineEvent};
 use jetwake::ids::{ByteCount, GroupId, Index};
 use jetwake::memory::MemoryDisk;
-use jetwake::node::Node;
-use jetwake::options::{ClientOptions, Options, ServerOptions};
+use jetwake::node::{Node, SharedGroup};
+use jetwake::options::{ClientOptions, DiskFeatures, Options, ServerOptions};
 use jetwake::sorted::SortedSet;
 use jetwake::status::Work;
 use jetwake::time::{Duration, Time};
@@ -24,8 +24,8 @@ use crate::network::Machine;
 use crate::pairs::Hazard;
 use crate::setup::Setup;
 
-/// The share of runs with the program's options.
-const RECOMMENDED: PerMillion = 750_000;
+/// The share of runs with the program's setup. In the others, the disks cannot set a group aside.
+const AS_PROGRAM: PerMillion = 750_000;
 /// The share of those runs in which damage ignores what the groups can survive. In the others, all
 /// rules stay in force to the end.
 const UNLIMITED_DAMAGE: PerMillion = 700_000;
@@ -52,14 +52,13 @@ const SURVEY: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(crate) struct Driver {
     options: Options,
-    self_managed: bool,
-    /// Whether the nodes get [`Event::RecoverGroups`].
-    pub(crate) recovers: bool,
+    disk: DiskFeatures,
+    /// Whether the configured groups are run as if nats-servers were among their members.
+    is_shared: bool,
     unlimited_damage: bool,
-    /// Whether an application supplies the state machines.
-    is_of_application: bool,
-    /// The number of machines, from the first on, that watch their peers, and the silence they allow.
-    watching: (usize, Duration),
+    purpose: Purpose,
+    /// The time after which the nodes suspect a peer.
+    silence: Duration,
     /// The visits of the first machine's steps, if they are small. The others take larger ones.
     small_step: Option<u32>,
     /// The messages whose index a stream keeps in memory, and the pages of each machine.
@@ -77,6 +76,16 @@ pub(crate) struct Driver {
     pub(super) engines: Option<Engines>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    /// A seed decides everything.
+    Random,
+    /// The same, but an application supplies the state machines.
+    Application,
+    /// A test decides what happens. No process draws shards or a memory budget.
+    Script,
+}
+
 /// The faults of a machine that outlast its process.
 #[derive(Clone, Copy, Debug, Default)]
 struct Host {
@@ -85,6 +94,8 @@ struct Host {
     is_sharded: bool,
     /// The memory of the running process, which its node and its router share.
     budget: Option<u64>,
+    /// The budget that an operator has set for all further processes, in place of a drawn one.
+    chosen_budget: Option<Option<u64>>,
     room: Room,
     /// The lag of the wall clock relative to the monotonic clock of the running process.
     behind: Duration,
@@ -122,18 +133,13 @@ impl Driver {
 
     /// Draws the options of a run, and adjusts its limits.
     pub(crate) fn draw(setup: &mut Setup, engine: Option<StartEngine>, mut dice: Dice) -> Self {
-        let (mut options, mut self_managed) = (Options::recommended(), true);
-        // The program's share of the default timeout: a simulated process has no scheduling delays.
-        let mut watching = (setup.machines, setup.timers.election_min / 8 * 3);
-        let recovers = dice.chance(RECOMMENDED);
+        let (mut options, mut disk, mut is_shared) = (Options::default(), DiskFeatures::ALL, false);
+        let recovers = dice.chance(AS_PROGRAM);
         if !recovers {
-            watching.0 = dice.place(setup.machines + 1);
-            let Options { erase_messages, read_summaries, repair_logs, .. } = &mut options;
-            for on in [erase_messages, read_summaries, repair_logs, &mut self_managed] {
+            disk = DiskFeatures::NONE;
+            for on in [&mut disk.erases, &mut disk.summaries, &mut disk.pages, &mut is_shared] {
                 *on = dice.chance(500_000);
             }
-            options.quick_rejoin = dice.chance(500_000);
-            options.one_way_commits = dice.chance(500_000);
             options.flushes_in_flight = NonZeroUsize::new(dice.place(3));
         }
         if matches!(setup.groups[0], GroupKind::Meta(_)) {
@@ -148,13 +154,14 @@ impl Driver {
         let small_step = own.chance(SMALL_STEPS).then(|| 8 << own.below(4));
         Self {
             options,
-            self_managed,
-            watching,
+            disk,
+            is_shared,
+            // The program's share of the default timeout: a simulated process has no scheduling delays.
+            silence: setup.timers.election_min / 8 * 3,
             small_step,
             resident: if own.chance(SMALL_INDEXES) { own.below(16) } else { 2_000_000 },
-            recovers,
             unlimited_damage: recovers && own.chance(UNLIMITED_DAMAGE),
-            is_of_application: false,
+            purpose: Purpose::Random,
             pages: vec![MemoryDisk::new(); setup.machines],
             hosts,
             shard_dice: own.fork(),
@@ -165,18 +172,32 @@ impl Driver {
         }
     }
 
-    /// The driver of an application with the recommended options. Its rules allow for no loss.
+    /// The driver of an application, with the program's setup. Its rules allow for no loss.
     pub(crate) fn of_application(setup: &Setup, dice: Dice) -> Self {
-        let drawn = Self::draw(&mut setup.clone(), None, dice);
         Self {
-            options: Options::recommended(),
-            self_managed: true,
-            watching: (setup.machines, drawn.watching.1),
-            recovers: true,
+            options: Options::default(),
+            disk: DiskFeatures::ALL,
+            is_shared: false,
             unlimited_damage: false,
-            is_of_application: true,
-            ..drawn
+            purpose: Purpose::Application,
+            ..Self::draw(&mut setup.clone(), None, dice)
         }
+    }
+
+    /// The driver of a test's own script, with the program's setup.
+    pub(super) fn of_script(setup: &Setup, dice: Dice) -> Self {
+        let (small_step, resident) = (None, Options::default().resident_messages);
+        Self { purpose: Purpose::Script, small_step, resident, ..Self::of_application(setup, dice) }
+    }
+
+    /// Runs the configured groups as if nats-servers were among their members.
+    pub(super) fn shared(self) -> Self {
+        Self { is_shared: true, ..self }
+    }
+
+    /// Whether groups that have lost data compare their replicas, and can be rescued.
+    pub(crate) const fn recovers(&self) -> bool {
+        self.disk.sets_aside && !self.is_shared
     }
 
     /// Makes the nodes offer to run plain groups of this kind.
@@ -184,14 +205,14 @@ impl Driver {
         self.options.server.get_or_insert_default().tags.push(jetwake::machine::kind_tag(kind));
     }
 
-    /// Makes the nodes serve NATS clients, as `jetwake node --jetstream --nats-leaf` does.
+    /// Makes the nodes serve NATS clients.
     pub(super) fn serve_clients(&mut self) {
         let mut clients = ClientOptions::default();
         if self.dice.chance(SMALL_LIMITS) {
             clients.cache = ByteCount::new(1 << self.dice.below(14));
             clients.backlog = ByteCount::new(2_000 << self.dice.below(8));
         }
-        (self.options.clients, self.self_managed) = (Some(clients), true);
+        (self.options.clients, self.is_shared) = (Some(clients), false);
     }
 }
 
@@ -222,63 +243,63 @@ fn draw_small_limits(setup: &mut Setup, options: &mut Options, dice: &mut Dice) 
 impl Cluster {
     /// A cluster whose nodes run under these drivers.
     pub(crate) fn with_driver(seed: u64, setup: Setup, driver: Driver) -> Self {
-        Self::create(seed, setup, None, None, Some(Box::new(driver)))
+        Self::create(seed, setup, None, driver)
     }
 
-    /// Whether a configured group gets [`Event::SelfManaged`].
-    pub(super) fn is_self_managed(&self, group: GroupId) -> bool {
-        let is_consumer = matches!(self.groups[group.0 as usize], GroupKind::Consumer(_));
-        let by_driver = self.driver.as_ref().is_some_and(|driver| driver.self_managed);
-        self.own_settings.is_some() || by_driver && (!is_consumer || self.recovers_groups())
-    }
-
-    /// Whether the nodes get [`Event::RecoverGroups`].
-    pub(crate) fn recovers_groups(&self) -> bool {
-        self.driver.as_ref().is_some_and(|driver| driver.recovers)
+    /// See [`Driver::recovers`].
+    pub(crate) const fn recovers_groups(&self) -> bool {
+        self.driver.recovers()
     }
 
     /// Whether damage may hit any replica, whatever the state of the others.
-    pub(super) fn has_unlimited_damage(&self) -> bool {
-        self.driver.as_ref().is_some_and(|driver| driver.unlimited_damage)
+    pub(super) const fn has_unlimited_damage(&self) -> bool {
+        self.driver.unlimited_damage
     }
 
-    /// Whether the nodes run with [`Options::repair_logs`].
-    pub(super) fn repairs_logs(&self) -> bool {
-        self.driver.as_ref().is_some_and(|driver| driver.options.repair_logs)
-    }
-
-    /// The silence after which the nodes suspect a peer, if all of them watch their peers.
-    pub(super) fn common_silence(&self) -> Option<Duration> {
-        let (watching, silence) = self.driver.as_ref()?.watching;
-        (watching == self.setup.machines).then_some(silence)
+    /// The silence after which the nodes suspect a peer.
+    pub(super) const fn silence(&self) -> Duration {
+        self.driver.silence
     }
 
     pub(crate) fn is_driven_by_application(&self) -> bool {
-        self.driver.as_ref().is_some_and(|it| it.is_of_application)
+        self.driver.purpose == Purpose::Application
     }
 
-    /// Creates the node of a new process: as the program does, or else with its options off.
+    pub(super) fn is_scripted(&self) -> bool {
+        self.driver.purpose == Purpose::Script
+    }
+
+    /// Restarts a machine with this memory budget, which its later processes keep.
+    pub(super) fn restart_with_budget(&mut self, machine: Machine, budget: Option<u64>) {
+        self.driver.hosts[machine.0].chosen_budget = Some(budget);
+        self.crash(machine);
+        self.restart(machine);
+    }
+
+    /// Creates the node of a new process, as the program does.
     pub(super) fn create_node(
         &mut self,
         machine: Machine,
         config: Config,
     ) -> Result<Node, ConfigError> {
-        let Some(driver) = &mut self.driver else { return Node::new(config) };
+        let (step, is_drawn) = (self.small_step(machine), !self.is_scripted());
+        let driver = &mut self.driver;
         let (host, clock) = (&mut driver.hosts[machine.0], &mut self.processes[machine.0].clock);
         driver.pages[machine.0].restart();
         // A new process takes its time from the wall clock.
         let behind = std::mem::take(&mut host.behind);
         host.set_back += behind;
         clock.set_back(self.now, behind);
-        if !driver.recovers {
-            return Node::new(config);
-        }
         let mut setup = jetwake::Setup::default();
-        setup.options = driver.options.clone();
-        setup.generations = Some(self.disks[machine.0].generations.clone());
-        setup.cuts_streams = true;
-        (setup.silence, setup.resident_messages) = (Some(driver.watching.1), Some(driver.resident));
-        if matches!(self.setup.groups[0], GroupKind::Meta(_)) {
+        (setup.options, setup.disk) = (driver.options.clone(), driver.disk);
+        setup.options.resident_messages = driver.resident;
+        setup.options.work_per_step = step.unwrap_or(setup.options.work_per_step);
+        setup.silence = Some(driver.silence);
+        if driver.is_shared {
+            let groups = (0..).map(GroupId).take(config.groups.len());
+            setup.shared.extend(groups.map(|group| SharedGroup { group, sync: None }));
+        }
+        if is_drawn && matches!(self.setup.groups[0], GroupKind::Meta(_)) {
             setup.sharding.count = 1 + driver.shard_dice.place(4);
             if driver.shard_dice.chance(500_000) {
                 setup.sharding.delay =
@@ -286,8 +307,9 @@ impl Cluster {
             }
         }
         // The messages are small, and so is a budget that makes memory short.
-        let budget =
-            driver.memory_dice.chance(SMALL_BUDGETS).then(|| 4096 << driver.memory_dice.below(8));
+        let drawn = (is_drawn && driver.memory_dice.chance(SMALL_BUDGETS))
+            .then(|| 4096 << driver.memory_dice.below(8));
+        let budget = host.chosen_budget.unwrap_or(drawn);
         (setup.memory_budget, host.budget) = (budget.map(ByteCount::new), budget);
         self.coverage.add("starts with a memory budget", budget.is_some().into());
         host.is_sharded = setup.sharding.count > 1;
@@ -297,18 +319,20 @@ impl Cluster {
 
     /// Whether a node is polled only after its next event, so that several shards run in one round.
     pub(super) fn extends_turn(&mut self, machine: Machine, event: &Event) -> bool {
-        let driver = self.driver.as_mut().filter(|it| it.hosts[machine.0].is_sharded);
         matches!(event, Event::Received { .. } | Event::Client(_) | Event::Written { .. })
-            && driver.is_some_and(|it| it.shard_dice.chance(LONG_TURNS))
+            && self.driver.hosts[machine.0].is_sharded
+            && self.driver.shard_dice.chance(LONG_TURNS)
     }
 
     /// Describes the simulator's own state machine of a plain group to its node, as the program does.
     pub(super) fn start_plain(&mut self, machine: Machine, group: GroupId) {
         let is_plain = self.groups[group.0 as usize] == GroupKind::Plain;
-        if is_plain && self.recovers_groups() && !self.is_driven_by_application() {
+        if is_plain && self.application.is_none() {
             let says = StateMachineEvent::Started {
                 applied: Index::ZERO,
                 window: ByteCount::new(4 << 20),
+                identity: None,
+                sessions: None,
             };
             self.deliver(machine, Event::Machine { group, says });
         }
@@ -316,25 +340,14 @@ impl Cluster {
 
     /// Gives a new process the further events that precede [`Event::Opened`].
     pub(super) fn start_driver(&mut self, machine: Machine) {
-        let Some(driver) = &self.driver else { return };
-        if !driver.recovers {
-            let ((watching, silence), resident) = (driver.watching, driver.resident);
-            self.deliver(machine, Event::Options(Box::new(driver.options.clone())));
-            if machine.0 < watching {
-                self.deliver(machine, Event::WatchPeers { silence });
-            }
-            self.deliver(machine, Event::PageIndexes { resident });
-        }
+        self.deliver(machine, Event::Generations(self.disks[machine.0].generations.clone()));
         let names = self.machines().iter().map(Machine::to_string).collect();
         self.deliver(machine, Event::ServersNamed(names));
-        if let Some(step) = self.small_step(machine) {
-            self.deliver(machine, Event::WorkPerStep(step));
-        }
     }
 
     /// Discards the pages and saved indexes of a machine whose disk was replaced.
     pub(super) fn forget_pages(&mut self, machine: Machine) {
-        self.driver.iter_mut().for_each(|it| it.pages[machine.0] = MemoryDisk::new());
+        self.driver.pages[machine.0] = MemoryDisk::new();
     }
 
     /// Keeps a page of an index, or returns it after the time of a load, unless an engine does.
@@ -342,7 +355,7 @@ impl Cluster {
         if self.has_engines() {
             return;
         }
-        let Some(pages) = self.driver.as_mut().map(|it| &mut it.pages[machine.0]) else { return };
+        let pages = &mut self.driver.pages[machine.0];
         let Command::Page { group, .. } = command else { return };
         pages.perform(command);
         let Some(
@@ -362,7 +375,7 @@ impl Cluster {
     }
 
     fn small_step(&self, machine: Machine) -> Option<u32> {
-        Some(self.driver.as_ref()?.small_step? * (1 + machine.0 as u32 % 3))
+        Some(self.driver.small_step? * (1 + machine.0 as u32 % 3))
     }
 
     /// Checks the work of one event and its commands. Each stream may take one step. With steps of
@@ -379,8 +392,9 @@ impl Cluster {
 
     /// Gives a new process the reports of its disk that follow [`Event::Opened`].
     pub(super) fn resume_reports(&mut self, machine: Machine) {
-        let Some(driver) = self.driver.as_ref().filter(|it| it.engines.is_none()) else { return };
-        self.report_room(machine, Room::Enough, driver.hosts[machine.0].room);
+        if !self.has_engines() {
+            self.report_room(machine, Room::Enough, self.driver.hosts[machine.0].room);
+        }
     }
 
     /// Replaces a fault by its counterpart in the program, in about half of the cases. Returns
@@ -395,7 +409,7 @@ impl Cluster {
             return true;
         }
         let has_engines = self.has_engines();
-        let Some(Driver { hosts, dice, .. }) = self.driver.as_deref_mut() else { return false };
+        let Driver { hosts, dice, .. } = &mut *self.driver;
         if dice.chance(500_000) {
             return false;
         }
@@ -454,8 +468,8 @@ impl Cluster {
 
     /// Makes the disk model ask for the compaction of a stream's log soon.
     pub(super) fn request_compaction(&mut self, machine: Machine, group: GroupId) {
-        let Some(driver) = self.driver.as_mut().filter(|it| it.engines.is_none()) else { return };
-        if driver.surveyed.insert((machine, group)) {
+        let driver = &mut self.driver;
+        if driver.engines.is_none() && driver.surveyed.insert((machine, group)) {
             let at = self.now + driver.dice.duration(&(Duration::ZERO..SURVEY));
             self.agenda.put(at, Due::Driver(machine, Step::Compact(group)));
         }
@@ -481,7 +495,7 @@ impl Cluster {
     }
 
     pub(super) fn step_driver(&mut self, machine: Machine, step: Step) {
-        let Some(driver) = &mut self.driver else { return };
+        let driver = &mut self.driver;
         match step {
             Step::Exhaust if driver.hosts[machine.0].room == Room::Low => {
                 self.set_room(machine, Room::Exhausted);
@@ -503,9 +517,10 @@ impl Cluster {
 
     /// Puts a running machine in lame duck mode until it stops, at `until` and for `downtime`.
     pub(super) fn begin_lame_duck(&mut self, machine: Machine, until: Time, downtime: Duration) {
-        let is_up = self.is_up(machine);
-        let Some(driver) = self.driver.as_mut().filter(|_| is_up) else { return };
-        driver.hosts[machine.0].is_lame = true;
+        if !self.is_up(machine) {
+            return;
+        }
+        self.driver.hosts[machine.0].is_lame = true;
         self.note(Some(machine), "orderly stops");
         self.deliver(machine, Event::LameDuck);
         self.agenda.put(until, Due::Driver(machine, Step::Stop(downtime)));
@@ -513,7 +528,7 @@ impl Cluster {
 
     /// Completes an orderly stop, if one has begun.
     pub(super) fn stop_lame_duck(&mut self, machine: Machine, downtime: Duration) {
-        if self.driver.as_mut().is_some_and(|it| std::mem::take(&mut it.hosts[machine.0].is_lame)) {
+        if std::mem::take(&mut self.driver.hosts[machine.0].is_lame) {
             self.deliver(machine, Event::Stopping);
             self.crash_for(machine, downtime);
         }
@@ -534,7 +549,7 @@ impl Cluster {
     }
 
     fn set_room(&mut self, machine: Machine, room: Room) {
-        let Some(driver) = &mut self.driver else { return };
+        let driver = &mut self.driver;
         let before = std::mem::replace(&mut driver.hosts[machine.0].room, room);
         self.report_room(machine, before, room);
     }
@@ -557,7 +572,7 @@ impl Cluster {
 
     /// Sets a machine's wall clock right again.
     pub(crate) fn restore_wall_clock(&mut self, machine: Machine) {
-        let Some(driver) = &mut self.driver else { return };
+        let driver = &mut self.driver;
         let Host { behind, set_back, .. } = &mut driver.hosts[machine.0];
         let (behind, set_back) = (std::mem::take(behind), std::mem::take(set_back));
         if !set_back.is_zero() {

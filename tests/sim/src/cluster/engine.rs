@@ -92,11 +92,11 @@ impl Cluster {
     }
 
     fn engines(&self) -> Option<&Engines> {
-        self.driver.as_ref()?.engines.as_ref()
+        self.driver.engines.as_ref()
     }
 
     fn volume(&mut self, machine: Machine) -> Option<(&mut Volume, &mut Dice)> {
-        let engines = self.driver.as_mut()?.engines.as_mut()?;
+        let engines = self.driver.engines.as_mut()?;
         Some((&mut engines.volumes[machine.0], &mut engines.dice))
     }
 
@@ -142,8 +142,7 @@ impl Cluster {
             *failing = true;
             self.relieve_after(TICK, Relief::Space(machine));
         }
-        let Some(Engines { volumes, .. }) = self.driver.as_mut().and_then(|it| it.engines.as_mut())
-        else {
+        let Some(Engines { volumes, .. }) = self.driver.engines.as_mut() else {
             return;
         };
         let (volume, disk) = (&mut volumes[machine.0], &mut self.disks[machine.0]);
@@ -335,7 +334,7 @@ impl Cluster {
 
     /// Gives the model the contents that a running engine has of a closed group.
     pub(super) fn read_closed_group(&mut self, machine: Machine, group: GroupId) -> Option<()> {
-        let volume = &mut self.driver.as_mut()?.engines.as_mut()?.volumes[machine.0];
+        let volume = &mut self.driver.engines.as_mut()?.volumes[machine.0];
         let (engine, name) = (volume.running.as_mut()?, self.numbers.name(group));
         engine.execute(Command::OpenGroup {
             group,
@@ -516,8 +515,7 @@ impl Cluster {
                 && ledger.records_at(log.last())[0].digest == log.digest(log.last()).unwrap_or(0)
         };
         self.others_are_sound(machine, group)
-            || self.repairs_logs()
-                && members.len() >= 3
+            || members.len() >= 3
                 && !self.members_change(group)
                 && log.is_complete()
                 && damaged.len() <= 1

@@ -91,7 +91,7 @@ mod tests {
         let mut setup = Setup { timers: crate::workload::quick_timers(), ..Setup::stream(3) };
         setup.timers.comparison_rest = second * 5;
         let mut drivers = (0..).map(|seed| Driver::draw(&mut setup.clone(), None, Dice::new(seed)));
-        let driver = drivers.find(|driver| driver.recovers).unwrap();
+        let driver = drivers.find(Driver::recovers).unwrap();
         let mut cluster = Cluster::with_driver(1, setup, driver);
         cluster.wait_for_leader(group);
         cluster.add_client(ClientPlan { messages: 5, ..ClientPlan::default() });

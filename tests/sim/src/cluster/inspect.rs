@@ -49,9 +49,7 @@ impl Cluster {
     pub(super) fn is_repaired(&self, group: GroupId) -> bool {
         let members = self.members_of(group).into_iter();
         let mut stores = members.filter_map(|at| self.disks[at.0].store(group));
-        self.driver.is_none()
-            || self.is_lossy(group)
-            || stores.all(|store| store.first_lost().is_none())
+        self.is_lossy(group) || stores.all(|store| store.first_lost().is_none())
     }
 
     /// A replica's applied index and its number of messages. The store's mark can lag the applied

@@ -78,13 +78,13 @@ impl Cluster {
         let mut server = Server::new(setup.machines, dice.fork());
         server.routers = is_routed.then(|| Routers::new(dice.fork()));
         let mut plan = Plan::draw(setup.machines, dice);
-        if driver.recovers {
+        if driver.recovers() {
             plan.use_memory(&mut driver.dice);
         }
         let mut clients = Clients::new(plan, setup.client_interval * 4, &mut server, dice.fork());
         // A watch is in memory too. The consumers of other streams are on all their servers.
         let mut own_dice = Dice::new(dice.clone().bits().rotate_left(17));
-        let may_watch = is_routed && driver.recovers;
+        let may_watch = is_routed && driver.recovers();
         if may_watch && clients.plan.streams[0]["retention"] == "limits" && own_dice.chance(600_000)
         {
             clients.watcher = Some(Watcher::new(own_dice, &mut server));
@@ -99,8 +99,7 @@ impl Cluster {
             quota,
             stopped: false,
         });
-        let mut cluster =
-            Self::create(dice.bits(), setup, None, Some(jetstream), Some(Box::new(driver)));
+        let mut cluster = Self::create(dice.bits(), setup, Some(jetstream), driver);
         cluster.schedule(Time::ZERO, Step::ClientsAct);
         cluster
     }
@@ -219,7 +218,7 @@ impl Cluster {
             }
             Step::Connect { machine, .. } => {
                 server.connect(now, machine);
-                let budget = self.driver.as_ref().and_then(|driver| driver.budget_of(machine));
+                let budget = self.driver.budget_of(machine);
                 server.routers.iter_mut().for_each(|routers| routers.start(machine, budget));
                 let can_hold = server.routers.is_some();
                 self.log(machine, None, |_| Kind::Reported("connects to the NATS server".into()));

@@ -98,7 +98,7 @@ pub struct Cluster {
     groups: Vec<GroupKind>,
     numbers: Numbers,
     /// In a self-managed cluster, the machines whose settings for the first stream are not the setup's.
-    own_settings: Option<SortedMap<Machine, StreamConfig>>,
+    own_settings: SortedMap<Machine, StreamConfig>,
     assigned: Assigned,
     now: Time,
     dice: Dice,
@@ -132,7 +132,7 @@ pub struct Cluster {
     reader: reader::Reader,
     application: Option<Box<application::Application>>,
     jetstream: Option<Box<leaves::JetStream>>,
-    driver: Option<Box<driver::Driver>>,
+    driver: Box<driver::Driver>,
     ledger: Ledger,
     inboxes: Inboxes,
     checkers: Checkers,
@@ -231,26 +231,26 @@ enum Requester {
 }
 
 impl Cluster {
-    /// Creates a cluster, and starts every machine.
+    /// Creates a cluster, and starts every machine with the program's setup.
     ///
     /// # Panics
     /// If there are no machines, or more than 64.
     pub fn new(seed: u64, setup: Setup) -> Self {
-        Self::create(seed, setup, None, None, None)
+        let driver = driver::Driver::of_script(&setup, Dice::new(!seed));
+        Self::create(seed, setup, None, driver)
     }
 
-    /// Like [`new`](Self::new), with groups as `jetwake node` runs them: see
-    /// [`Event::SelfManaged`].
-    pub fn self_managed(seed: u64, setup: Setup) -> Self {
-        Self::create(seed, setup, Some(SortedMap::new()), None, None)
+    /// Like [`new`](Self::new), with groups that are [shared](jetwake::Setup::shared) with nats-servers.
+    pub fn shared(seed: u64, setup: Setup) -> Self {
+        let driver = driver::Driver::of_script(&setup, Dice::new(!seed));
+        Self::create(seed, setup, None, driver.shared())
     }
 
     fn create(
         seed: u64,
         setup: Setup,
-        own_settings: Option<SortedMap<Machine, StreamConfig>>,
         jetstream: Option<Box<leaves::JetStream>>,
-        driver: Option<Box<driver::Driver>>,
+        driver: driver::Driver,
     ) -> Self {
         let mut dice = Dice::new(seed);
         let machines = setup.machines;
@@ -299,7 +299,7 @@ impl Cluster {
             reader: reader::Reader::default(),
             application: None,
             jetstream,
-            driver,
+            driver: driver.into(),
             ledger,
             inboxes,
             checkers: Checkers::new(&setup.limits),
@@ -312,7 +312,7 @@ impl Cluster {
             falsified_at: SortedMap::new(),
             healed: false,
             heals: 0,
-            own_settings,
+            own_settings: SortedMap::new(),
             dice,
             setup,
         };

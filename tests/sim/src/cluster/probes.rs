@@ -23,10 +23,10 @@ impl Cluster {
         Some((member, Checkup::new(&member.node, &member.names, process.clock.shows(self.now))))
     }
 
-    /// Probes every server of a settled cluster that runs as the program does.
+    /// Probes every server of a settled cluster.
     pub(super) fn probe_servers(&mut self) {
         let mut running = self.machines();
-        running.retain(|at| self.driver.is_some() && self.is_up(*at));
+        running.retain(|at| self.is_up(*at));
         let mut results = vec![(addresses::RULE, self.addresses.converge(&running))];
         for machine in running {
             let Some((member, checkup)) = self.checkup(machine) else { continue };

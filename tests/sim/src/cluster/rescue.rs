@@ -170,13 +170,13 @@ impl Cluster {
         }
     }
 
-    /// Gives more memory to the nodes that ask for it. A node's budget may be below what its peers store.
+    /// Restarts a node that asks for more memory, without a budget. A node's budget may be below what its peers store.
     fn lift_exhausted_budgets(&mut self) {
         for machine in self.machines() {
             let node = self.processes[machine.0].node.as_ref();
             if node.is_some_and(|it| it.reached_storage_limit() == Some("max_memory")) {
                 self.note(Some(machine), waived::LIFTED_BUDGETS);
-                self.deliver(machine, jetwake::Event::Adapt { memory_budget: None });
+                return self.restart_with_budget(machine, None);
             }
         }
     }

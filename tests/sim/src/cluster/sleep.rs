@@ -16,7 +16,7 @@ const ROUNDS: usize = 2;
 impl Cluster {
     /// Checks that the groups of a settled cluster fall asleep, and that faults wake them.
     pub(crate) fn disturb_sleeping_groups(&mut self) {
-        let Some(silence) = self.common_silence() else { return };
+        let silence = self.silence();
         // A group that was created late has a client that still runs.
         self.stop_clients();
         // A delayed pulse is a sign of life, even from a machine that has crashed.

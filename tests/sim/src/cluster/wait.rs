@@ -33,7 +33,7 @@ impl Cluster {
         let (mut slowest_progress, mut seen) = (self.slowest_progress(), self.now);
         let mut restarted = SortedSet::new();
         // Most conditions cost more than simulating the time in between. Only scripts need precision.
-        let poll = if self.driver.is_some() { POLL_INTERVAL * 13 } else { POLL_INTERVAL };
+        let poll = if self.is_scripted() { POLL_INTERVAL } else { POLL_INTERVAL * 13 };
         while !holds(self) && self.advance(until.min(self.now + poll)) {
             self.restart_halted(&mut restarted);
             if self.now < until.min(seen + PROGRESS_INTERVAL) {

@@ -117,8 +117,8 @@ pub(super) fn as_erasure(change: StoreChange, store: &Store, setup: &Setup) -> S
     let StoreChange::Remove(ranges) = &change else { return change };
     let removed = ranges.iter().flat_map(|(first, last)| store.messages.range(first..=last));
     match removed.collect::<Vec<_>>()[..] {
-        [(sequence, _)] if setup.options.erase_messages => StoreChange::Erase(*sequence),
-        _ if setup.erases_ranges => StoreChange::EraseRanges(ranges.clone()),
+        [(sequence, _)] if setup.disk.erases => StoreChange::Erase(*sequence),
+        _ if setup.disk.erases => StoreChange::EraseRanges(ranges.clone()),
         _ => change,
     }
 }

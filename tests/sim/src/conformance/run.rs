@@ -154,13 +154,13 @@ impl Run<'_> {
 
     /// Sends a command that only some setups allow.
     fn optional_step(&mut self, at: usize, group: GroupId, setup: &Setup) -> Checked {
-        let has_pages = setup.resident_messages.is_some();
-        let has_generations = setup.sets_aside && setup.generations.is_some();
+        let has_pages = setup.disk.pages;
+        let has_generations = setup.disk.generations;
         match self.dice.below(20) {
-            0..7 if setup.options.read_summaries => self.read(at, group, true),
+            0..7 if setup.disk.summaries => self.read(at, group, true),
             7..9 if has_pages => self.check_pages(group)?,
             9..12 if has_pages && at < CONFIGURED => self.check_saved_index(at, group)?,
-            12 if setup.sets_aside => self.set_aside(at, group)?,
+            12 if setup.disk.sets_aside => self.set_aside(at, group)?,
             13..15 if has_generations => self.store_generations()?,
             15.. if has_generations && at < CONFIGURED => self.reopen(at, group)?,
             15.. if has_generations => self.check_copy(at, group)?,
@@ -184,10 +184,11 @@ impl Run<'_> {
             return Err((Rule::CommandsComplete, what));
         }
         self.setup = self.disk.setup();
-        if self.setup.iter().flat_map(|it| &it.generations).any(|it| *it != self.generations) {
+        let has_generations = self.setup.as_ref().is_some_and(|setup| setup.disk.generations);
+        if has_generations && self.disk.generations() != self.generations {
             return Err((
                 Rule::GenerationsAreDurable,
-                "the setup has other bytes than were stored".into(),
+                "the disk has other bytes than were stored".into(),
             ));
         }
         for (at, opened) in opened.iter().enumerate() {

@@ -41,7 +41,8 @@ impl Disk {
         (0..configured).for_each(|group| _ = self.groups.entry(GroupId(group)).or_default());
         let in_files = self.groups.iter_mut().filter(|(group, _)| !self.in_memory.contains(group));
         for (_, GroupDisk { log, .. }) in in_files {
-            let stored = log.current().standing().cloned().unwrap_or_default();
+            let stored =
+                log.current().standing().cloned().unwrap_or(jetwake::event::RecoveryStatus::Whole);
             log.write(LogChange::Standing(declaration.status(stored)));
             log.sync(usize::MAX);
         }

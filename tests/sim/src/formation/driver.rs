@@ -75,7 +75,7 @@ impl World {
         server.disk.restart();
         let disk = server.disk.open(META, &node.config().groups[0].name);
         let (name, address) = (server.name.clone(), server.address.clone());
-        let own = Card { name, address, process: Some(self.dice.bits()), ..Card::default() };
+        let own = Card { name, address, process: self.dice.bits(), ..Card::default() };
         let roster = server.roster.as_deref().and_then(Roster::decode);
         if self.shape == Shape::Seeds(1) && at == 0 && roster.is_none() {
             self.seed_is_uninformed = true;
@@ -93,7 +93,7 @@ impl World {
     }
 
     fn process(&self, at: usize) -> Option<u64> {
-        self.servers[at].process.as_ref()?.formation.card().process
+        Some(self.servers[at].process.as_ref()?.formation.card().process)
     }
 
     fn deliver(&mut self, to: usize, after: Duration, input: Input) {

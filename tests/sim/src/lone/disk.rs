@@ -24,8 +24,8 @@ pub struct LoneDisk {
     pub damage: Vec<Damaged>,
     /// Whether a starting node must load every snapshot in parts.
     pub snapshots_in_parts: bool,
-    /// The recovery state until one is written.
-    pub standing: RecoveryStatus,
+    /// Whether the node cannot know that an empty disk has lost nothing.
+    pub may_be_replaced: bool,
     unreadable: SortedSet<Index>,
     log: Buffered<Log>,
     store: Store,
@@ -64,8 +64,10 @@ impl LoneDisk {
     /// The contents that a node finds if it starts now.
     pub fn opened(&self) -> Opened {
         let whole_snapshots = if self.snapshots_in_parts { 0 } else { usize::MAX };
+        let unwritten =
+            if self.may_be_replaced { RecoveryStatus::Unknown } else { RecoveryStatus::Whole };
         Opened {
-            standing: self.durable_log().standing().unwrap_or(&self.standing).clone(),
+            standing: self.durable_log().standing().cloned().unwrap_or(unwritten),
             damage: self.damage.clone(),
             ..crate::disk::opened(self.durable_log(), &self.store, whole_snapshots)
         }
@@ -274,7 +276,7 @@ impl LoneDisk {
 
     /// Replaces the disk by an empty one.
     pub fn wipe(&mut self) {
-        *self = Self { standing: RecoveryStatus::Unknown, ..Self::default() };
+        *self = Self { may_be_replaced: true, ..Self::default() };
     }
 }
 

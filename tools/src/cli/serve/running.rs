@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{RunFile, RunFiles, ServeArguments, announce, try_reload, write_run_files};
-use crate::cli::node::stop_signal;
+use crate::cli::signals::stop_signal;
 use crate::cli::{Failure, block_on, log};
 
 const NO_FILES: &str = "there is nothing to reload: the server was started without --config";

@@ -1,7 +1,7 @@
 //! A call: a short connection on which two servers exchange their cards.
 //!
-//! The caller gives a client's hello with a reserved name, so that an earlier release responds with
-//! its own hello. A server that takes calls responds with the role of a client too.
+//! The caller gives a client's hello with a reserved name, and the response has the role of a client too.
+//! A server that takes no calls responds as a peer.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -23,6 +23,7 @@ use crate::transport::tls::Proof;
 
 /// The name in a caller's hello.
 pub(in crate::transport) const CALLER: &str = "$JW.CALL";
+const TAKES_NO_CALLS: &str = "this is not a `jetwake serve` of 0.4.0 or later: upgrade it";
 /// Maximum addresses of one host name that are called.
 const MAX_ADDRESSES: usize = 64;
 /// Maximum bytes that are read of a nats-server's first line.
@@ -98,8 +99,7 @@ async fn call_one(
     let Dialed { mut frames, mut writer, hello: Hello { name, role, .. } } = dialed;
     shared.check_server(proof.as_ref(), &name).map_err(ConnectionError::Identity)?;
     if role == Role::Peer {
-        let address = socket.to_string();
-        return Ok(Ok(Card { name, address, jetstream: true, has_data: true, ..Card::default() }));
+        return Err(ConnectionError::Identity(TAKES_NO_CALLS.into()));
     }
     write_card(&mut writer, &own_card(shared)).await?;
     match read_card(&mut frames).await {

@@ -7,6 +7,7 @@ use serde::Deserialize;
 use thiserror::Error;
 use tokio_rustls::rustls::ClientConfig;
 
+use super::login::Login;
 use super::tls;
 use super::urls::Urls;
 use crate::transport::tls::TlsError;
@@ -70,15 +71,6 @@ pub enum NatsError {
     /// The settings are invalid or contradict each other.
     #[error("nats: {0}")]
     Settings(&'static str),
-    /// The server is unreachable, or rejects the connection.
-    #[cfg(feature = "nats")]
-    #[error("NATS server {servers}: {why}{}", hint(.why))]
-    Connect {
-        /// The server URLs, without credentials.
-        servers: String,
-        /// The cause.
-        why: async_nats::ConnectError,
-    },
     /// A nats-server would also answer the clients' JetStream API requests.
     #[error(
         "NATS server {servers}: the account has JetStream, which answers at {api} ({found}): serve \
@@ -103,8 +95,7 @@ pub enum NatsError {
         /// The server's `max_payload`, in bytes.
         found: u64,
     },
-    /// The connection failed during setup. Without the `nats` feature, this includes the causes of
-    /// `Connect`.
+    /// The server is unreachable, or rejects the connection.
     #[error("NATS server {servers}: {why}")]
     Ended {
         /// The server URLs, without credentials.
@@ -118,7 +109,7 @@ pub enum NatsError {
 }
 
 /// Explains a certificate from another CA, given the text of a TLS error.
-pub(super) fn hint(error: &dyn fmt::Display) -> &'static str {
+pub fn hint(error: &dyn fmt::Display) -> &'static str {
     let text = error.to_string();
     if text.contains("UnknownIssuer") || text.contains("BadSignature") {
         ": the server's certificate is from another certificate authority (CA); see --server-ca"
@@ -129,7 +120,28 @@ pub(super) fn hint(error: &dyn fmt::Display) -> &'static str {
     }
 }
 
+/// What another library needs to connect with a [`NatsAccess`].
+pub struct Endpoints {
+    /// The URLs, without credentials.
+    pub urls: Vec<String>,
+    /// The credentials.
+    pub login: Login,
+    /// The TLS configuration, if the settings have a CA or a client certificate.
+    pub tls: Option<ClientConfig>,
+}
+
 impl NatsAccess {
+    /// Validates these settings and their files.
+    #[doc(hidden)]
+    pub fn endpoints(&self) -> Result<Endpoints, NatsError> {
+        let Urls { servers, user_info } = Urls::parse(&self.servers)?;
+        self.check_prefix()?;
+        let login = Login::new(self, user_info);
+        login.prove(b"")?;
+        let urls = servers.iter().map(ToString::to_string).collect();
+        Ok(Endpoints { urls, login, tls: self.custom_tls()? })
+    }
+
     /// The file paths in these settings, so that the caller can resolve relative ones.
     pub fn paths(&mut self) -> impl Iterator<Item = &mut PathBuf> {
         let Self { credentials, nkey, ca, certificate, key, .. } = self;

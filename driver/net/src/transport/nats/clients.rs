@@ -1,4 +1,4 @@
-//! The event loop's end of the NATS connection that serves clients, as a client or as a leaf.
+//! The event loop's end of the NATS connection that serves clients.
 //!
 //! The core decides what to subscribe to and what to answer. This module moves its messages, and
 //! applies backpressure: the connection's task stops reading when the event loop stops taking.
@@ -6,7 +6,6 @@
 
 use std::future::pending;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use jetwake::command::ClientCommand;
@@ -18,7 +17,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::access::{NatsAccess, NatsError};
-use super::codec::Dialect;
 use super::connection::{Batch, Connection, Status};
 use super::dial::Dialer;
 use super::sender::Sender;
@@ -81,8 +79,8 @@ pub(in crate::transport) struct ClientsLink {
     can_pause: bool,
     /// The part of [`MAX_EVENTS`] that this turn of the event loop has used.
     taken: usize,
-    /// The core's latest counts of oversized and of undeliverable messages.
-    oversized: (u64, u64),
+    /// The core's latest count of messages that clients cannot receive.
+    undeliverable: u64,
 }
 
 impl ClientsLink {
@@ -90,36 +88,29 @@ impl ClientsLink {
     /// attempt. Otherwise the task keeps trying.
     pub(in crate::transport) fn start<'a>(
         service: Service,
-        leaf: bool,
         shared: &'a Shared,
         tasks: &'a mut JoinSet<()>,
     ) -> Compiled<'a, Result<Self, NatsError>> {
-        Box::pin(Self::connect(service, leaf, shared, tasks))
+        Box::pin(Self::connect(service, shared, tasks))
     }
 
     async fn connect(
         Service { access, streams, api }: Service,
-        leaf: bool,
         shared: &Shared,
         tasks: &mut JoinSet<()>,
     ) -> Result<Self, NatsError> {
         let mut options = ClientOptions::default();
-        (options.leaf, options.api) = (leaf, api);
+        (options.leaf, options.api) = (false, api);
         options.cluster.clone_from(&shared.hello.cluster);
         let describe = |it: ServedStream| ConfiguredStream::new(it.name, it.subjects);
         options.configured_streams = streams.into_iter().map(describe).collect();
-        let dialect = if leaf { Dialect::Leaf } else { Dialect::Client };
-        let dialer = Dialer::for_clients(&access, dialect, api, &shared.hello)?;
+        let dialer = Dialer::for_clients(&access, api, &shared.hello.name)?;
         let (connection, batches) = Connection::new(dialer, shared);
         let (status, drops) = (Arc::clone(&connection.status), Arc::clone(&shared.drops));
         status.set_problem(Some(format!("NATS server {}: connecting", access.shown_servers())));
         let (started, failures) = oneshot::channel();
-        // A server buffers for a leaf without limit, but disconnects a client that falls behind.
-        let task = if leaf && !crate::transport::thread::is_wanted() {
-            tasks.spawn(connection.run(started))
-        } else {
-            tasks.spawn(connection.run_on_thread(started))
-        };
+        // A server disconnects a client that falls behind.
+        let task = tasks.spawn(connection.run_on_thread(started));
         let failures = timeout(START_TIMEOUT, failures).await.ok().and_then(Result::ok);
         if let Some(failure) = failures.into_iter().flatten().find(|it| !it.is_temporary()) {
             task.abort();
@@ -136,7 +127,7 @@ impl ClientsLink {
             pause_ends: None,
             can_pause: true,
             taken: 0,
-            oversized: (0, 0),
+            undeliverable: 0,
         })
     }
 
@@ -218,17 +209,9 @@ impl ClientsLink {
                 _ => true,
             });
         }
-        for event in &events {
-            match (event, &mut self.sender) {
-                (ClientEvent::Interest { subject, queue, present }, Some(sender))
-                    if !queue.is_empty() =>
-                {
-                    sender.set_queue_group(subject, queue, *present);
-                }
-                // The turn must end, so that no command for this connection reaches the next one.
-                (ClientEvent::Disconnected, _) => (self.sender, self.taken) = (None, MAX_EVENTS),
-                _ => {}
-            }
+        if events.contains(&ClientEvent::Disconnected) {
+            // The turn must end, so that no command for this connection reaches the next one.
+            (self.sender, self.taken) = (None, MAX_EVENTS);
         }
         Some(events)
     }
@@ -267,17 +250,10 @@ impl ClientsLink {
         self.status.warnings.texts().into_iter().chain(refusal).collect()
     }
 
-    /// Acts on the messages that have exceeded `max_payload` since the last call.
+    /// Warns if a message has exceeded `max_payload` since the last call.
     pub(in crate::transport) fn note_counters(&mut self, counters: &ClientCounters) {
-        let now = (counters.oversized, counters.undeliverable);
-        let before = std::mem::replace(&mut self.oversized, now);
-        let Some(sender) = self.sender.as_ref().filter(|_| now != before) else { return };
-        let is_undeliverable = now.1 != before.1;
-        // Large responses are common, and the server logs each trial that it refuses.
-        if is_undeliverable || !self.status.is_limit_exact.load(Ordering::Relaxed) {
-            self.status.oversized.notify_one();
-        }
-        if is_undeliverable {
+        let before = std::mem::replace(&mut self.undeliverable, counters.undeliverable);
+        if let Some(sender) = self.sender.as_ref().filter(|_| before != counters.undeliverable) {
             self.status.warnings.raise(Warning::Oversized, || {
                 format!(
                     "a message exceeds the NATS server's max_payload of {} bytes, so clients cannot receive it: raise max_payload for every server and for the account",

@@ -1,46 +1,33 @@
-//! The NATS text protocol, as a client or a leaf speaks it to a server. This module does no I/O.
+//! The NATS text protocol, as a client speaks it to a server. This module does no I/O.
 //!
 //! Subjects, headers and payloads are bytes, and are neither validated nor changed. The decoder
 //! accepts every message that a server forwards, and the encoder refuses every message for whose
 //! syntax a server would close the connection.
 //!
-//! Upstream: `server/parser.go`, and `processLeafMsgArgs` in `server/leafnode.go`.
+//! Upstream: `server/parser.go`.
 
 use bytes::{Buf, Bytes, BytesMut};
 use jetwake::event::ClientMessage;
 use thiserror::Error;
 
-/// Maximum length of a line from the server. The longest is `INFO`, which lists permissions.
+/// Maximum length of a line from the server. The longest is `INFO`.
 const MAX_LINE: usize = 1024 * 1024;
+/// The longest arguments that a server accepts with its default `max_control_line`.
+const MAX_ARGUMENTS: usize = 4096;
 
 /// A request for a [`PONG`].
 pub(crate) const PING: &[u8] = b"PING\r\n";
 /// The response to a [`PING`].
 pub(crate) const PONG: &[u8] = b"PONG\r\n";
 
-/// The kind of a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Dialect {
-    /// An ordinary client.
-    Client,
-    /// A leaf node.
-    Leaf,
-}
-
 /// An operation from the server.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Op {
     /// The server's description of itself, in JSON.
     Info(Bytes),
-    /// A message, and the ID of its subscription (0 for a leaf). Its fields share the memory of the
+    /// A message, and the ID of its subscription. Its fields share the memory of the
     /// input, except in an API request.
     Message(ClientMessage, usize),
-    /// `LS+` or `LS-`. The fields are copies.
-    Interest {
-        subject: Bytes,
-        queue: Bytes,
-        present: bool,
-    },
     Ping,
     Pong,
     Ok,
@@ -80,11 +67,7 @@ struct Head<'a> {
 
 /// Removes the next operation from `input`. A message may have up to `max` bytes of header and
 /// payload.
-pub(crate) fn decode(
-    dialect: Dialect,
-    input: &mut BytesMut,
-    max: usize,
-) -> Result<Decoded, ProtocolError> {
+pub(crate) fn decode(input: &mut BytesMut, max: usize) -> Result<Decoded, ProtocolError> {
     let Some(end) = memchr::memchr(b'\n', &input[..input.len().min(MAX_LINE)]) else {
         let is_short = input.len() < MAX_LINE;
         return if is_short { Ok(Decoded::Missing(1)) } else { Err(ProtocolError::LongLine) };
@@ -96,9 +79,9 @@ pub(crate) fn decode(
     let name = fields.next().unwrap_or_default();
     let rest = || line.trim_ascii().get(name.len()..).unwrap_or_default().trim_ascii();
     let op = match name {
-        b"MSG" | b"LMSG" | b"HMSG" => {
+        b"MSG" | b"HMSG" => {
             let Head { subject, id, reply, header, size } =
-                head(dialect, name == b"HMSG", fields).ok_or_else(invalid)?;
+                head(name == b"HMSG", fields).ok_or_else(invalid)?;
             if size > max {
                 return Err(ProtocolError::LargeMessage { size, max });
             }
@@ -131,11 +114,6 @@ pub(crate) fn decode(
             let message = ClientMessage { subject, reply, header, payload: frame };
             return Ok(Decoded::Op(Op::Message(message, id)));
         }
-        b"LS+" | b"LS-" => Op::Interest {
-            subject: Bytes::copy_from_slice(fields.next().ok_or_else(invalid)?),
-            queue: Bytes::copy_from_slice(fields.next().unwrap_or_default()),
-            present: name == b"LS+",
-        },
         b"PING" => Op::Ping,
         b"PONG" => Op::Pong,
         b"+OK" => Op::Ok,
@@ -147,22 +125,15 @@ pub(crate) fn decode(
     Ok(Decoded::Op(op))
 }
 
-/// Parses `subject sid [reply] sizes` for a client. For a leaf, parses `subject [reply] sizes`,
-/// `subject + reply queues sizes` or `subject | queues sizes`.
+/// Parses `subject sid [reply] sizes`.
 fn head<'a>(
-    dialect: Dialect,
     has_header: bool,
     mut fields: impl DoubleEndedIterator<Item = &'a [u8]>,
 ) -> Option<Head<'a>> {
     let subject = fields.next()?;
     let size = number(fields.next_back()?)?;
     let header = if has_header { number(fields.next_back()?)? } else { 0 };
-    let (id, reply) = match (dialect, fields.next(), fields.next()) {
-        (Dialect::Client, Some(id), reply) => (number(id)?, reply),
-        (Dialect::Leaf, reply, None) | (Dialect::Leaf, Some(b"+"), reply) => (0, reply),
-        (Dialect::Leaf, Some(b"|"), _) => (0, None),
-        _ => return None,
-    };
+    let (id, reply) = (number(fields.next()?)?, fields.next());
     (header <= size).then_some(Head { subject, id, reply: reply.unwrap_or_default(), header, size })
 }
 
@@ -172,104 +143,46 @@ fn number(digits: &[u8]) -> Option<usize> {
     })
 }
 
-/// A message to send.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Outgoing<'a> {
-    /// The subject that selects the subscribers.
-    pub(crate) to: &'a [u8],
-    pub(crate) reply: &'a [u8],
-    /// The subject that subscribers see in place of `to`, or empty. The server honors it only from
-    /// a leaf, and with a reply subject below `$JS.ACK`.
-    pub(crate) shown: &'a [u8],
-    /// The queue groups that receive a leaf's message.
-    pub(crate) queues: &'a [Bytes],
-    pub(crate) header: &'a [u8],
-    pub(crate) payload: &'a [u8],
-}
-
 /// The server would close the connection because of an operation: a subject is empty or contains
 /// white space, or the line is too long.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Unsendable;
 
-impl Dialect {
-    /// The longest arguments that a server accepts with its default `max_control_line`.
-    const fn max_arguments(self) -> usize {
-        match self {
-            Self::Client => 4096,
-            Self::Leaf => 16 * 4096,
-        }
+/// Appends a message to `output`. After an error, `output` is unchanged.
+pub(crate) fn publish(output: &mut Vec<u8>, message: &ClientMessage) -> Result<(), Unsendable> {
+    let ClientMessage { subject, reply, header, payload } = message;
+    let mut line = Line::new(output, if header.is_empty() { b"PUB" } else { b"HPUB" });
+    line.field(subject);
+    line.optional_field(reply);
+    if !header.is_empty() {
+        line.number(header.len());
     }
+    line.number(header.len() + payload.len());
+    line.end()?;
+    output.reserve(header.len() + payload.len() + 2);
+    for part in [&header[..], payload, b"\r\n"] {
+        output.extend_from_slice(part);
+    }
+    Ok(())
+}
 
-    /// Appends a message to `output`. After an error, `output` is unchanged.
-    pub(crate) fn publish(
-        self,
-        output: &mut Vec<u8>,
-        message: &Outgoing<'_>,
-    ) -> Result<(), Unsendable> {
-        let Outgoing { to, reply, shown, queues, header, payload } = *message;
-        let name: &[u8] = match (self, header.is_empty()) {
-            (Self::Client, true) => b"PUB",
-            (Self::Client, false) => b"HPUB",
-            (Self::Leaf, true) => b"LMSG",
-            (Self::Leaf, false) => b"HMSG",
-        };
-        let mut line = Line::new(output, name);
-        line.field(b' ', to);
-        if !queues.is_empty() {
-            line.field(b' ', if reply.is_empty() { b"|" } else { b"+" });
-        }
-        if !reply.is_empty() {
-            line.field(b' ', reply);
-            if !shown.is_empty() {
-                line.field(b'@', shown);
-            }
-        }
-        queues.iter().for_each(|queue| line.field(b' ', queue));
-        if !header.is_empty() {
-            line.number(header.len());
-        }
-        line.number(header.len() + payload.len());
-        line.end(self)?;
-        output.reserve(header.len() + payload.len() + 2);
-        for part in [header, payload, b"\r\n"] {
-            output.extend_from_slice(part);
-        }
-        Ok(())
-    }
+/// Appends a subscription to `output`. `queue` may be empty.
+pub(crate) fn subscribe(
+    output: &mut Vec<u8>,
+    subject: &[u8],
+    queue: &[u8],
+    id: usize,
+) -> Result<(), Unsendable> {
+    let mut line = Line::new(output, b"SUB");
+    line.field(subject);
+    line.optional_field(queue);
+    line.number(id);
+    line.end()
+}
 
-    /// Appends a subscription to `output`. `queue` may be empty, and only a client uses `id`.
-    pub(crate) fn subscribe(
-        self,
-        output: &mut Vec<u8>,
-        (subject, queue): (&[u8], &[u8]),
-        id: usize,
-    ) -> Result<(), Unsendable> {
-        let mut line = Line::new(output, if self == Self::Leaf { b"LS+" } else { b"SUB" });
-        line.subscription(subject, queue);
-        match self {
-            Self::Client => line.number(id),
-            // The number of members of the queue group.
-            Self::Leaf if !queue.is_empty() => line.number(1),
-            Self::Leaf => {}
-        }
-        line.end(self)
-    }
-
-    /// Appends the end of a subscription to `output`.
-    pub(crate) fn unsubscribe(
-        self,
-        output: &mut Vec<u8>,
-        (subject, queue): (&[u8], &[u8]),
-        id: usize,
-    ) -> Result<(), Unsendable> {
-        let mut line = Line::new(output, if self == Self::Leaf { b"LS-" } else { b"UNSUB" });
-        match self {
-            Self::Client => line.number(id),
-            Self::Leaf => line.subscription(subject, queue),
-        }
-        line.end(self)
-    }
+/// Appends the end of a subscription to `output`.
+pub(crate) fn unsubscribe(output: &mut Vec<u8>, id: usize) {
+    output.extend(format!("UNSUB {id}\r\n").bytes());
 }
 
 /// A line that is being appended to a buffer.
@@ -287,18 +200,17 @@ impl<'a> Line<'a> {
         Self { arguments: output.len() + 1, output, start, valid: true }
     }
 
-    fn field(&mut self, separator: u8, field: &[u8]) {
+    fn field(&mut self, field: &[u8]) {
         // Without an early exit, the compiler vectorizes the loop.
         let is_space = |found, byte: &u8| found | matches!(byte, b' ' | b'\t' | b'\r' | b'\n');
         self.valid &= !field.is_empty() && !field.iter().fold(false, is_space);
-        self.output.push(separator);
+        self.output.push(b' ');
         self.output.extend_from_slice(field);
     }
 
-    fn subscription(&mut self, subject: &[u8], queue: &[u8]) {
-        self.field(b' ', subject);
-        if !queue.is_empty() {
-            self.field(b' ', queue);
+    fn optional_field(&mut self, field: &[u8]) {
+        if !field.is_empty() {
+            self.field(field);
         }
     }
 
@@ -314,9 +226,9 @@ impl<'a> Line<'a> {
         }
     }
 
-    fn end(self, dialect: Dialect) -> Result<(), Unsendable> {
+    fn end(self) -> Result<(), Unsendable> {
         // A server may count the CR if a read ends with it.
-        if !self.valid || self.output.len() - self.arguments >= dialect.max_arguments() {
+        if !self.valid || self.output.len() - self.arguments >= MAX_ARGUMENTS {
             self.output.truncate(self.start);
             return Err(Unsendable);
         }
@@ -327,7 +239,6 @@ impl<'a> Line<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::Dialect::{Client, Leaf};
     use super::*;
 
     fn message(parts: [&'static [u8]; 4]) -> Op {
@@ -337,39 +248,23 @@ mod tests {
 
     #[test]
     fn operations_are_decoded_however_the_input_is_split() {
-        let interest = |queue: &'static str, present| Op::Interest {
-            subject: "s.*".into(),
-            queue: queue.into(),
-            present,
-        };
-        let cases: [(_, &[u8], _); 15] = [
-            (Client, b"MSG s 0 0\r\n\r\n", message([b"s", b"", b"", b""])),
-            (
-                Client,
-                b"MSG s\xe9\rt 0 r 03\r\n\r\n.\r\n",
-                message([b"s\xe9\rt", b"r", b"", b"\r\n."]),
-            ),
-            (Client, b"HMSG s 0 r 2 3\r\n\xff x\r\n", message([b"s", b"r", b"\xff ", b"x"])),
-            (Leaf, b"LMSG s 1\r\nx\r\n", message([b"s", b"", b"", b"x"])),
-            (Leaf, b"LMSG $JS.API.INFO r 1\r\nx\r\n", message([b"$JS.API.INFO", b"r", b"", b"x"])),
-            (Leaf, b"LMSG s + 1\r\nx\r\n", message([b"s", b"+", b"", b"x"])),
-            (Leaf, b"LMSG s + r a b 1\r\nx\r\n", message([b"s", b"r", b"", b"x"])),
-            (Leaf, b"HMSG s | a 1 1\r\nh\r\n", message([b"s", b"", b"h", b""])),
-            (Leaf, b"LS+ s.*\r\n", interest("", true)),
-            (Leaf, b"LS+ s.* q 2\r\n", interest("q", true)),
-            (Leaf, b"LS- s.* q\r\n", interest("q", false)),
-            (Leaf, b"INFO {\"a\": 1} \r\n", Op::Info("{\"a\": 1}".into())),
-            (Leaf, b"-ERR 'Stale Connection'\r\n", Op::Error("Stale Connection".into())),
-            (Leaf, PING, Op::Ping),
-            (Leaf, PONG, Op::Pong),
+        let cases: [(&[u8], _); 8] = [
+            (b"MSG s 0 0\r\n\r\n", message([b"s", b"", b"", b""])),
+            (b"MSG s\xe9\rt 0 r 03\r\n\r\n.\r\n", message([b"s\xe9\rt", b"r", b"", b"\r\n."])),
+            (b"HMSG s 0 r 2 3\r\n\xff x\r\n", message([b"s", b"r", b"\xff ", b"x"])),
+            (b"MSG $JS.API.INFO 0 r 1\r\nx\r\n", message([b"$JS.API.INFO", b"r", b"", b"x"])),
+            (b"INFO {\"a\": 1} \r\n", Op::Info("{\"a\": 1}".into())),
+            (b"-ERR 'Stale Connection'\r\n", Op::Error("Stale Connection".into())),
+            (PING, Op::Ping),
+            (PONG, Op::Pong),
         ];
-        for (dialect, wire, expected) in cases {
+        for (wire, expected) in cases {
             for length in 0..wire.len() {
-                let decoded = decode(dialect, &mut BytesMut::from(&wire[..length]), 3);
+                let decoded = decode(&mut BytesMut::from(&wire[..length]), 3);
                 assert!(matches!(decoded, Ok(Decoded::Missing(n)) if length + n <= wire.len()));
             }
             let mut input = BytesMut::from(&[wire, b"next"].concat()[..]);
-            assert_eq!(decode(dialect, &mut input, 3), Ok(Decoded::Op(expected)));
+            assert_eq!(decode(&mut input, 3), Ok(Decoded::Op(expected)));
             assert_eq!(input, "next");
         }
     }
@@ -377,18 +272,17 @@ mod tests {
     #[test]
     fn invalid_input_is_an_error() {
         let long = "x".repeat(MAX_LINE);
-        for (dialect, wire, expected) in [
-            (Client, "HTTP/1.1 400\x1b\r\n", "not the NATS protocol: \"HTTP/1.1 400\\x1b\""),
-            (Client, "MSG s 1\r\n", "not the NATS protocol"),
-            (Leaf, "LMSG s r q 1\r\n", "not the NATS protocol"),
-            (Leaf, "LMSG s -1\r\n", "not the NATS protocol"),
-            (Leaf, "LMSG s 99999999999999999999\r\n", "not the NATS protocol"),
-            (Leaf, "HMSG s 2 1\r\n", "not the NATS protocol"),
-            (Leaf, "LMSG s 4\r\n", "a message has 4 bytes, expected at most 3"),
-            (Leaf, "LMSG s 1\r\nxy\r\n", "a message does not end"),
-            (Leaf, &long, "a line is longer"),
+        for (wire, expected) in [
+            ("HTTP/1.1 400\x1b\r\n", "not the NATS protocol: \"HTTP/1.1 400\\x1b\""),
+            ("MSG s 1\r\n", "not the NATS protocol"),
+            ("MSG s 0 -1\r\n", "not the NATS protocol"),
+            ("MSG s 0 99999999999999999999\r\n", "not the NATS protocol"),
+            ("HMSG s 0 2 1\r\n", "not the NATS protocol"),
+            ("MSG s 0 4\r\n", "a message has 4 bytes, expected at most 3"),
+            ("MSG s 0 1\r\nxy\r\n", "a message does not end"),
+            (&long, "a line is longer"),
         ] {
-            let error = decode(dialect, &mut BytesMut::from(wire), 3).expect_err(expected);
+            let error = decode(&mut BytesMut::from(wire), 3).expect_err(expected);
             assert!(error.to_string().starts_with(expected), "{error}");
         }
     }
@@ -396,9 +290,9 @@ mod tests {
     #[test]
     fn only_api_requests_are_copied() {
         for (subject, copied) in [("s", false), ("$JS.ACK.S", false), ("$JS.API.INFO", true)] {
-            let mut input = BytesMut::from(&format!("LMSG {subject} 1\r\nx\r\n")[..]);
+            let mut input = BytesMut::from(&format!("MSG {subject} 0 1\r\nx\r\n")[..]);
             let buffer = input.as_ptr_range();
-            let Ok(Decoded::Op(Op::Message(message, _))) = decode(Leaf, &mut input, 1) else {
+            let Ok(Decoded::Op(Op::Message(message, _))) = decode(&mut input, 1) else {
                 panic!("expected a message");
             };
             assert_eq!(buffer.contains(&message.payload.as_ptr()), !copied, "{subject}");
@@ -407,21 +301,22 @@ mod tests {
 
     #[test]
     fn messages_are_encoded_or_refused_whole() {
-        let plain = Outgoing { to: b"s", payload: b"0123456789", ..Outgoing::default() };
-        let full = Outgoing { reply: b"r", header: b"h", ..plain };
-        let (queues, long) = (&[Bytes::from("a"), Bytes::from("b")][..], &[b's'; 4093][..]);
-        for (dialect, message, expected) in [
-            (Client, plain, Some("PUB s 10\r\n")),
-            (Client, full, Some("HPUB s r 1 11\r\nh")),
-            (Leaf, Outgoing { queues, ..plain }, Some("LMSG s | a b 10\r\n")),
-            (Leaf, Outgoing { queues, shown: b"t", ..full }, Some("HMSG s + r@t a b 1 11\r\nh")),
-            (Leaf, Outgoing { to: b"", ..plain }, None),
-            (Leaf, Outgoing { to: b"a\rb", ..plain }, None),
-            (Leaf, Outgoing { shown: b"a b", ..full }, None),
-            (Client, Outgoing { to: long, ..plain }, None),
+        let message = |subject: &str, reply: &'static str, header: &'static str| ClientMessage {
+            subject: subject.to_owned().into(),
+            reply: reply.into(),
+            header: header.into(),
+            payload: "0123456789".into(),
+        };
+        for (message, expected) in [
+            (message("s", "", ""), Some("PUB s 10\r\n")),
+            (message("s", "r", "h"), Some("HPUB s r 1 11\r\nh")),
+            (message("", "", ""), None),
+            (message("a\rb", "", ""), None),
+            (message("s", "a b", ""), None),
+            (message(&"s".repeat(MAX_ARGUMENTS - " 10".len()), "", ""), None),
         ] {
             let mut output = b"before ".to_vec();
-            assert_eq!(dialect.publish(&mut output, &message).is_ok(), expected.is_some());
+            assert_eq!(publish(&mut output, &message).is_ok(), expected.is_some());
             let expected = expected.map(|head| format!("{head}0123456789\r\n")).unwrap_or_default();
             assert_eq!(String::from_utf8_lossy(&output), format!("before {expected}"));
         }

@@ -3,22 +3,18 @@
 //! Each read becomes one batch of events for the event loop, in the order of arrival.
 
 use std::convert::Infallible;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use jetwake::event::{ClientEvent, ClientMessage};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::codec::{self, Decoded, Dialect, Op, PING, PONG};
+use super::codec::{self, Decoded, Op, PING, PONG};
 use super::dial::{Address, Dialer, Failure, Handshake};
-use super::max_payload::Trials;
-use super::probe::{self, Probe};
-use super::sender::{Output, Sender, abridged};
-use super::subscriptions::{self, Form};
+use super::sender::{Output, Sender};
 use super::warnings::{Warning, Warnings};
 use crate::LOG;
 use crate::text::printable;
@@ -31,7 +27,7 @@ const READ_BUFFER: usize = 64 * 1024;
 const SPARE: usize = 4 * 1024;
 /// Bytes waiting for the event loop at which the task stops reading.
 const MAX_UNTAKEN: usize = 512 * 1024;
-/// The average size of messages beyond which a client connection must keep reading. A server slows
+/// The average size of messages beyond which the connection must keep reading. A server slows
 /// a publisher by milliseconds for each message, and disconnects a subscriber that is 64 MiB behind,
 /// which loses those messages. So it can hold back small messages, but not large ones.
 const URGENT_MESSAGE: usize = 16 * 1024;
@@ -50,18 +46,14 @@ const PONG_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_PINGS: u32 = 2;
 /// Timeout of a write that makes no progress. Upstream: `DEFAULT_FLUSH_DEADLINE`.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval of the probes for another JetStream, and of the retries of refused subscriptions.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// Minimum interval of the checks whether the server's `max_payload` was raised.
-const TRIAL_INTERVAL: Duration = Duration::from_secs(30);
-/// Maximum size of the message with which a first connection checks `max_payload`.
-const MAX_FIRST_TRIAL: u64 = 1024 * 1024;
+/// Interval of the retries of refused subscriptions.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Input for the event loop.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
     pub(super) events: Vec<ClientEvent>,
-    /// On a client connection, the ID of each message's subscription.
+    /// The ID of each message's subscription.
     pub(super) subscriptions: Vec<usize>,
     /// The bytes that the batch counts against [`MAX_UNTAKEN`].
     pub(super) weight: usize,
@@ -102,11 +94,7 @@ pub(super) struct Status {
     pub(super) untaken: RequestWindow,
     /// The bytes of the urgent ones among them.
     pub(super) read_ahead: RequestWindow,
-    pub(super) warnings: Arc<Warnings>,
-    /// Notified when a message has exceeded the connection's `max_payload`.
-    pub(super) oversized: Notify,
-    /// Whether the server has refused a trial of a larger message since the node connected.
-    pub(super) is_limit_exact: AtomicBool,
+    pub(super) warnings: Warnings,
     problem: Mutex<Option<String>>,
 }
 
@@ -138,19 +126,6 @@ pub(super) struct Connection {
     drops: Arc<Drops>,
     /// The servers that the cluster has advertised.
     advertised: Vec<Address>,
-    limits: Limits,
-}
-
-/// What earlier leaf connections have shown about limits that the server does not announce.
-#[derive(Debug, Default)]
-struct Limits {
-    /// The latest `max_payload`, if it differed from the announced one.
-    max_payload: Option<u64>,
-    /// Whether a connection has ended. A message above `max_payload` may have been the reason, even
-    /// if the server's error did not arrive.
-    in_doubt: bool,
-    /// Whether the server has refused a subscription because of its limit.
-    few_subscriptions: bool,
 }
 
 impl Connection {
@@ -158,8 +133,8 @@ impl Connection {
     pub(super) fn new(dialer: Dialer, shared: &Shared) -> (Self, mpsc::UnboundedReceiver<Batch>) {
         let (batches, receiver) = mpsc::unbounded_channel();
         let (bounds, drops) = (Arc::clone(&shared.bounds), Arc::clone(&shared.drops));
-        let (status, advertised, limits) = Default::default();
-        (Self { dialer, batches, status, bounds, drops, advertised, limits }, receiver)
+        let (status, advertised) = Default::default();
+        (Self { dialer, batches, status, bounds, drops, advertised }, receiver)
     }
 
     /// Like [`run`](Self::run), on a thread of its own, so that reading continues during a long
@@ -238,93 +213,27 @@ impl Connection {
         self.status.set_problem(Some(problem));
     }
 
-    fn trials<'a>(&self, address: &'a Address) -> Trials<'a> {
-        Trials { dialer: self.dialer.clone(), address, timeout: self.bounds.handshake }
-    }
-
-    /// The `max_payload` that applies to a new leaf connection; `None` if the check has ended it.
-    async fn max_payload(&mut self, address: &Address, link: &mut Handshake) -> Option<u64> {
-        self.status.is_limit_exact.store(false, Ordering::Relaxed);
-        let (announced, known) = (link.info.max_payload, self.limits.max_payload);
-        if !std::mem::replace(&mut self.limits.in_doubt, true) {
-            if link.info.is_in_named_account() {
-                let sent = link.send_trial(announced.min(MAX_FIRST_TRIAL));
-                timeout(self.bounds.handshake, sent).await.ok()?.ok()?;
-            }
-            return Some(announced);
-        }
-        let trials = self.trials(address);
-        let Some(found) = trials.measure(known.unwrap_or(announced), known.is_some()).await else {
-            tracing::warn!(target: LOG, "NATS server {address}: cannot verify max_payload on a second connection");
-            return Some(known.unwrap_or(announced).min(announced));
-        };
-        self.limits.max_payload = (found != announced).then_some(found);
-        if found != announced {
-            self.status.is_limit_exact.store(true, Ordering::Relaxed);
-            tracing::warn!(target: LOG, "NATS server {address}: max_payload is {found} bytes for this node, although the server announces {announced}");
-        }
-        Some(found)
-    }
-
     /// Serves one connection until it is lost.
-    async fn serve(&mut self, address: &Address, mut link: Handshake) {
-        let (dialect, probe) = (self.dialer.dialect, Probe::new(self.dialer.api()));
-        let is_leaf = dialect == Dialect::Leaf;
-        if is_leaf {
-            let Some(max_payload) = self.max_payload(address, &mut link).await else { return };
-            link.info.max_payload = max_payload;
-        }
-        let suspects = AtomicBool::new(link.may_reach(&probe));
-        let Handshake { socket, input, info, interest, .. } = link;
+    async fn serve(&mut self, address: &Address, link: Handshake) {
+        let Handshake { socket, input, info, .. } = link;
         let users = if self.dialer.is_for_peers { "peers" } else { "clients" };
         tracing::info!(target: LOG, "connected to the NATS server for {users} at {address}");
         let status = Arc::clone(&self.status);
-        if is_leaf && info.jetstream && probe.api == "$JS.API." {
-            status.warnings.raise(Warning::ServerAnswers, || {
-                format!(
-                    "NATS server {address} has JetStream, and answers some API requests before jetwake does (error 10039): give jetwake a domain (--domain)"
-                )
-            });
-        }
         status.set_problem(None);
         self.dialer.probes = false;
         self.advertised = address.advertised(&info);
-        let form = match is_leaf {
-            true if self.limits.few_subscriptions => Form::Shared,
-            true if info.is_in_named_account() => Form::Marked,
-            _ => Form::Exact,
-        };
-        let (max_payload, may_probe) = (info.max_payload, is_leaf && probe.is_allowed(&info));
+        let max_payload = info.max_payload;
         let (output, chunks) = Output::new();
-        let (drops, warnings) = (Arc::clone(&self.drops), Arc::clone(&status.warnings));
-        let sender = Sender::new((dialect, form), info, output.clone(), drops, warnings);
-        let events = [ClientEvent::Connected { max_payload }].into_iter().chain(interest).collect();
+        let sender = Sender::new(max_payload, output.clone(), Arc::clone(&self.drops));
+        let events = vec![ClientEvent::Connected { max_payload }];
         self.push(Batch { events, sender: Some(Box::new(sender)), ..Batch::default() });
         let batches = self.batches.clone();
-        let checks = async {
+        let retries = async {
             loop {
-                sleep(CHECK_INTERVAL).await;
-                if may_probe && suspects.load(Ordering::Relaxed) {
-                    output.push(probe.request(dialect).into_bytes());
-                }
+                sleep(RETRY_INTERVAL).await;
                 if status.warnings.has(Warning::SubscriptionLimit) {
                     status.push(&batches, Batch { resubscribe: true, ..Batch::default() });
                 }
-            }
-        };
-        // A reload changes the limit only for new leaf connections.
-        let trials = self.trials(address);
-        let raised = async {
-            loop {
-                status.oversized.notified().await;
-                if is_leaf {
-                    match trials.accepts(max_payload.saturating_add(1)).await {
-                        Some(true) => return,
-                        Some(false) => status.is_limit_exact.store(true, Ordering::Relaxed),
-                        None => {}
-                    }
-                }
-                sleep(TRIAL_INTERVAL).await;
             }
         };
         let (socket, writer) = tokio::io::split(socket);
@@ -334,9 +243,6 @@ impl Connection {
             socket,
             input,
             output: &output,
-            form,
-            probe: &probe,
-            suspects: &suspects,
             max_message: usize::try_from(max_payload).unwrap_or(usize::MAX).saturating_add(EXCESS),
             last_pong: Instant::now(),
             errors: 0,
@@ -345,11 +251,7 @@ impl Connection {
             biased;
             ended = write(writer, chunks, &output.unwritten) => ended,
             ended = reader.run() => ended,
-            ended = checks => ended,
-            () = raised => {
-                self.limits.max_payload = Some(max_payload);
-                Err("reconnecting, because its max_payload was raised".into())
-            }
+            ended = retries => ended,
         };
         status.warnings.clear();
         output.unwritten.wake();
@@ -391,10 +293,6 @@ struct Reader<'a> {
     socket: ReadHalf<Box<dyn Socket>>,
     input: BytesMut,
     output: &'a Output,
-    form: Form,
-    probe: &'a Probe,
-    /// Whether the server has reported a subscriber that may be another JetStream.
-    suspects: &'a AtomicBool,
     max_message: usize,
     last_pong: Instant,
     /// The number of errors that the server has sent.
@@ -412,8 +310,7 @@ impl Reader<'_> {
             if !batch.events.is_empty() {
                 let bytes = buffered - self.input.len();
                 expected = batch.events.len();
-                batch.urgent = self.connection.dialer.dialect == Dialect::Client
-                    && !self.connection.dialer.is_for_peers
+                batch.urgent = !self.connection.dialer.is_for_peers
                     && bytes + decoded.as_ref().unwrap_or(&0) > expected * URGENT_MESSAGE;
                 (batch.weight, batch.read_ahead) =
                     if batch.urgent { (expected * URGENT_WEIGHT, bytes) } else { (bytes, 0) };
@@ -431,33 +328,16 @@ impl Reader<'_> {
 
     /// Decodes all complete operations. Returns the number of bytes missing from the next one.
     fn decode(&mut self, batch: &mut Batch) -> Result<usize, String> {
-        let dialect = self.connection.dialer.dialect;
         loop {
-            if self.form == Form::Marked {
-                self.check_markers();
-            }
-            let decoded = codec::decode(dialect, &mut self.input, self.max_message);
+            let decoded = codec::decode(&mut self.input, self.max_message);
             let op = match decoded.map_err(|why| why.to_string())? {
                 Decoded::Op(op) => op,
                 Decoded::Missing(length) => return Ok(length),
             };
             match op {
-                Op::Message(answer, _) if answer.subject == self.probe.inbox => {
-                    if let Some(found) = Probe::found(&answer.payload) {
-                        let text =
-                            || probe::second_jetstream(&format!("{}>", self.probe.api), &found);
-                        self.connection.status.warnings.raise(Warning::SecondJetStream, text);
-                    }
-                }
                 Op::Message(message, id) => {
                     batch.events.push(ClientEvent::Message(message));
-                    batch.subscriptions.extend((dialect == Dialect::Client).then_some(id));
-                }
-                Op::Interest { subject, queue, present } => {
-                    if self.probe.may_reach(&subject) {
-                        self.suspects.store(true, Ordering::Relaxed);
-                    }
-                    batch.events.push(ClientEvent::Interest { subject, queue, present });
+                    batch.subscriptions.push(id);
                 }
                 Op::Ping => self.output.push(PONG.to_vec()),
                 Op::Pong | Op::Ok => {}
@@ -467,7 +347,7 @@ impl Reader<'_> {
                     }
                 }
                 Op::Error(text) if text.to_lowercase().contains("maximum subscriptions") => {
-                    self.subscription_refused()?;
+                    self.report_refused_subscription();
                 }
                 // If an error is fatal, the server closes the connection.
                 Op::Error(text) => {
@@ -480,33 +360,13 @@ impl Reader<'_> {
         }
     }
 
-    /// Reports the next message if it stands for a second one, which the server has not sent.
-    fn check_markers(&self) {
-        let Some((subject, missed)) = subscriptions::missed_copy(&self.input) else { return };
-        self.connection.status.warnings.raise(Warning::MergedImports, || {
-            format!(
-                "the stream of {} misses messages: the account also imports them as {}, and the NATS server sends a leaf one copy; import them once, and let one stream source the other",
-                abridged(missed),
-                abridged(subject)
-            )
-        });
-    }
-
-    /// Handles the server's limit on subscriptions. A leaf first reconnects with fewer of them.
-    fn subscription_refused(&mut self) -> Result<(), String> {
-        if self.connection.dialer.dialect == Dialect::Leaf && self.form != Form::Shared {
-            self.connection.limits.few_subscriptions = true;
-            return Err(
-                "max_subscriptions is reached: reconnecting with shared subscriptions".into()
-            );
-        }
+    fn report_refused_subscription(&self) {
         self.connection.status.warnings.raise(Warning::SubscriptionLimit, || {
             format!(
-                "NATS server {} refuses subscriptions, so some streams or consumers get no messages: raise max_subscriptions for the server, account and user",
+                "NATS server {} refuses subscriptions, so some streams get no messages: raise max_subscriptions for the server, account and user",
                 self.address
             )
         });
-        Ok(())
     }
 
     async fn wait_for_event_loop(&mut self) {

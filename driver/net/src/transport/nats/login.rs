@@ -14,7 +14,8 @@ use crate::transport::pem;
 
 /// The one kind of credentials that a connection uses.
 #[derive(Clone)]
-pub(super) enum Login {
+#[doc(hidden)]
+pub enum Login {
     Anonymous,
     Credentials(PathBuf),
     Nkey(PathBuf),
@@ -24,15 +25,16 @@ pub(super) enum Login {
 
 /// The fields of `CONNECT` that authenticate a connection.
 #[derive(Default, Serialize)]
-pub(super) struct Proof {
-    pub(super) jwt: Option<String>,
-    pub(super) nkey: Option<String>,
+#[doc(hidden)]
+pub struct Proof {
+    pub jwt: Option<String>,
+    pub nkey: Option<String>,
     /// `CONNECT` has it as `sig`, in base64.
     #[serde(skip)]
-    pub(super) signature: Option<Vec<u8>>,
-    pub(super) auth_token: Option<String>,
-    pub(super) user: Option<String>,
-    pub(super) pass: Option<String>,
+    pub signature: Option<Vec<u8>>,
+    pub auth_token: Option<String>,
+    pub user: Option<String>,
+    pub pass: Option<String>,
 }
 
 impl Login {
@@ -68,7 +70,7 @@ impl Login {
     }
 
     /// Answers a server's nonce.
-    pub(super) fn prove(&self, nonce: &[u8]) -> Result<Proof, NatsError> {
+    pub fn prove(&self, nonce: &[u8]) -> Result<Proof, NatsError> {
         let invalid = |file: &Path, why| NatsError::File {
             path: file.to_owned(),
             why: io::Error::new(io::ErrorKind::InvalidData, why),

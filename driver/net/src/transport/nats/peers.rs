@@ -148,7 +148,7 @@ impl PeersLink {
             header: Bytes::new(),
             payload: payload.clone(),
         };
-        if let Err(why) = sender.encode(&message.subject, b"", &message) {
+        if let Err(why) = sender.encode(&message) {
             self.drops.messages_unsendable.add(1);
             return tracing::error!(target: LOG, %subject, length, "message dropped: {why}");
         }

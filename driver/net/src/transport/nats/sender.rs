@@ -3,17 +3,12 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use jetwake::FilterTree;
 use jetwake::command::ClientCommand;
 use jetwake::event::ClientMessage;
-use jetwake::sorted::SortedSet;
 use tokio::sync::mpsc;
 
-use super::codec::{Dialect, Outgoing};
-use super::info::{Info, Permission};
-use super::subscriptions::{Form, Subscriptions};
-use super::warnings::{Warning, Warnings};
+use super::codec;
+use super::subscriptions::Subscriptions;
 use crate::LOG;
 use crate::transport::Drops;
 use crate::transport::backpressure::RequestWindow;
@@ -62,61 +57,30 @@ impl Output {
 /// The sending side of one connection.
 #[derive(Debug)]
 pub(super) struct Sender {
-    dialect: Dialect,
     pub(super) output: Output,
     buffer: Vec<u8>,
     /// The reason why messages to clients are dropped until the next flush, if any.
     blocked: Option<&'static str>,
     pub(super) max_payload: u64,
-    /// Whether the server cuts the subject of a delivery at an `@`.
-    cuts_subjects: bool,
-    may_publish: Permission,
     pub(super) subscriptions: Subscriptions,
-    /// The queue groups of a leaf's account. A server passes a leaf's message to a queue group only
-    /// if the message names the group.
-    queue_groups: FilterTree<SortedSet<Bytes>>,
     /// Whether the core has received the event that output is congested.
     pub(super) congested: bool,
-    /// The queue groups of the current message.
-    queues: Vec<Bytes>,
     drops: Arc<Drops>,
-    warnings: Arc<Warnings>,
     /// The number of messages dropped on this connection.
     dropped: u64,
 }
 
 impl Sender {
-    pub(super) fn new(
-        (dialect, form): (Dialect, Form),
-        info: Info,
-        output: Output,
-        drops: Arc<Drops>,
-        warnings: Arc<Warnings>,
-    ) -> Self {
+    pub(super) fn new(max_payload: u64, output: Output, drops: Arc<Drops>) -> Self {
         Self {
-            dialect,
             output,
             buffer: Vec::new(),
             blocked: None,
-            max_payload: info.max_payload,
-            cuts_subjects: info.cuts_subjects(),
-            may_publish: info.export,
-            subscriptions: Subscriptions::new(dialect, form, info.import),
-            queue_groups: FilterTree::default(),
+            max_payload,
+            subscriptions: Subscriptions::default(),
             congested: false,
-            queues: Vec::new(),
             drops,
-            warnings,
             dropped: 0,
-        }
-    }
-
-    /// Adds or removes a queue group's interest in a filter.
-    pub(super) fn set_queue_group(&mut self, filter: &[u8], queue: &Bytes, present: bool) {
-        let mut all = self.queue_groups.remove(filter).unwrap_or_default();
-        _ = if present { all.insert(queue.clone()) } else { all.remove(queue) };
-        if !all.is_empty() {
-            self.queue_groups.insert(filter, all);
         }
     }
 
@@ -128,21 +92,7 @@ impl Sender {
             ClientCommand::Unsubscribe { subject, queue } => {
                 self.subscriptions.remove(&mut self.buffer, (subject, queue));
             }
-            ClientCommand::Publish(message) => self.send(&message.subject, b"", &message),
-            ClientCommand::Deliver { to, queue, message } => {
-                self.queues.extend(Some(queue).filter(|queue| !queue.is_empty()));
-                // With any other reply subject, subscribers would see the suffix.
-                let is_ack = message.reply.starts_with(b"$JS.ACK.");
-                if is_ack && self.cuts_subjects && message.subject.contains(&b'@') {
-                    self.warnings.raise(Warning::CutSubject, || {
-                        format!(
-                            "the NATS server delivers {} without the part up to the last @: upgrade it to 2.10.28, or to 2.11.2 or later",
-                            abridged(&message.subject)
-                        )
-                    });
-                }
-                self.send(&to, if is_ack { &message.subject[..] } else { b"" }, &message);
-            }
+            ClientCommand::Publish(message) => self.send(&message),
             other => tracing::error!(target: LOG, "unsupported NATS command: {other:?}"),
         }
         if self.buffer.len() >= CHUNK {
@@ -174,43 +124,23 @@ impl Sender {
         self.subscriptions.repeat(&mut self.buffer);
     }
 
-    fn send(&mut self, to: &[u8], shown: &[u8], message: &ClientMessage) {
-        if let Err(why) = self.blocked.map_or_else(|| self.encode(to, shown, message), Err) {
+    fn send(&mut self, message: &ClientMessage) {
+        if let Err(why) = self.blocked.map_or_else(|| self.encode(message), Err) {
             self.drops.answers.add(1);
             self.dropped += 1;
             if self.dropped.is_power_of_two() {
-                let (subject, total) = (abridged(to), self.dropped);
+                let (subject, total) = (abridged(&message.subject), self.dropped);
                 tracing::warn!(target: LOG, %subject, total, "message to NATS clients dropped: {why}");
             }
         }
-        self.queues.clear();
     }
 
     /// Encodes a message, unless the server would close the connection because of it.
-    pub(super) fn encode(
-        &mut self,
-        to: &[u8],
-        shown: &[u8],
-        message: &ClientMessage,
-    ) -> Result<(), &'static str> {
+    pub(super) fn encode(&mut self, message: &ClientMessage) -> Result<(), &'static str> {
         if message.size() > self.max_payload {
             return Err("it exceeds the server's max_payload");
         }
-        if !self.may_publish.allows(to) {
-            return Err("the server does not allow the subject");
-        }
-        if !self.queue_groups.is_empty() {
-            self.queue_groups.matching(to, &mut |all| self.queues.extend(all.iter().cloned()));
-            self.queues.sort_unstable();
-            self.queues.dedup();
-        }
-        let ClientMessage { reply, header, payload, .. } = message;
-        let outgoing = Outgoing { to, reply, shown, queues: &self.queues, header, payload };
-        let mut publish = |outgoing| self.dialect.publish(&mut self.buffer, &outgoing);
-        // A consumer would never get past a message whose stored subject cannot be sent, so such a
-        // message shows the inbox as its subject.
-        publish(outgoing)
-            .or_else(|_| publish(Outgoing { shown: b"", ..outgoing }))
+        codec::publish(&mut self.buffer, message)
             .map_err(|_| "a subject is too long or contains white space")
     }
 }

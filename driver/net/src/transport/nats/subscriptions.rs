@@ -1,113 +1,66 @@
-//! The subscriptions of one connection: those that the core wants, and those that stand for them on
-//! the server.
+//! The subscriptions of one connection.
 
 use bytes::Bytes;
 use jetwake::FilterTree;
 use jetwake::sorted::{SortedMap, SortedSet};
-use jetwake::subject::matches;
 
-use super::codec::Dialect;
-use super::info::Permission;
+use super::codec;
 use super::sender::abridged;
 use crate::LOG;
 
 /// The bit that is set in the IDs of queue subscriptions.
 const QUEUE_IDS: usize = 1 << (usize::BITS - 1);
-/// The beginning of a marker's queue group. The rest is the subject of the subscription.
-const MARKER: &[u8] = b"_jetwake:";
-/// The tokens after which a consumer's subjects name its stream.
-const CONSUMER_SUBJECTS: [&[u8]; 5] = [
-    b".API.CONSUMER.MSG.NEXT.",
-    b".API.CONSUMER.RESET.",
-    b".API.CONSUMER.UNPIN.",
-    b".ACK.",
-    b".FC.",
-];
+const UNSENDABLE: &str = "it is too long or contains white space";
 
 /// A subject and a queue group.
 type Key = (Bytes, Bytes);
 
-/// How the core's subscriptions appear on the server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Form {
-    /// As they are.
-    Exact,
-    /// Each subject of a stream also has a marker: a queue subscription that is named after it. If
-    /// an account imports a message twice, the server sends a leaf only one copy, but lists the
-    /// markers of both. Upstream: `addSubToRouteTargets`.
-    Marked,
-    /// All consumers share a few subscriptions with wildcards, because the server limits their
-    /// number. The core ignores the messages for consumers that it does not lead.
-    Shared,
-}
-
-/// If a leaf's input begins with a message that lists the marker of a subscription which its
-/// subject does not match, returns the subjects of the message and of that subscription.
-pub(super) fn missed_copy(input: &[u8]) -> Option<(&[u8], &[u8])> {
-    let rest = input.strip_prefix(b"LMSG ").or_else(|| input.strip_prefix(b"HMSG "))?;
-    let mut fields = rest[..memchr::memchr(b'\n', rest)?].split(|byte| *byte == b' ');
-    let subject = fields.next()?;
-    let reply = match fields.next()? {
-        b"+" => 1,
-        b"|" => 0,
-        _ => return None,
-    };
-    let mut filters = fields.skip(reply).filter_map(|queue| queue.strip_prefix(MARKER));
-    Some((subject, filters.find(|filter| !matches(filter, subject))?))
-}
-
 /// The subscriptions. The methods append their operations to `output`.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Subscriptions {
-    dialect: Dialect,
-    form: Form,
-    permission: Permission,
-    /// The core's subscriptions that have been sent.
-    wanted: SortedSet<Key>,
-    /// Those that cannot be sent, each with the reason.
-    refused: SortedMap<Key, &'static str>,
-    /// The ID of each subscription on the server, and the number of the core's that it stands for.
-    sent: SortedMap<Key, (usize, usize)>,
+    /// The ID of each subscription on the server.
+    sent: SortedMap<Key, usize>,
+    /// The subscriptions that cannot be sent.
+    refused: SortedSet<Key>,
     last_id: usize,
-    /// The IDs of a client's subscriptions that have no queue group.
+    /// The IDs of the subscriptions that have no queue group.
     plain: FilterTree<usize>,
 }
 
 impl Subscriptions {
-    pub(super) fn new(dialect: Dialect, form: Form, permission: Permission) -> Self {
-        let (wanted, refused, sent, plain) = Default::default();
-        Self { dialect, form, permission, wanted, refused, sent, last_id: 0, plain }
-    }
-
     pub(super) fn add(&mut self, output: &mut Vec<u8>, key: Key) {
-        let (subject, queue) = &key;
-        // For a subscription with wildcards, the server filters the messages instead.
-        let has_wildcard = subject.split(|it| *it == b'.').any(|it| matches!(it, b"*" | b">"));
-        let why = if !has_wildcard && !self.permission.allows(subject) {
-            "the permissions of the node's user do not allow it"
-        } else if self.dialect.subscribe(&mut Vec::new(), (subject, queue), usize::MAX).is_err() {
-            "it is too long or contains white space"
-        } else {
-            if self.wanted.insert(key.clone()) {
-                self.on_server(key).for_each(|key| self.acquire(output, key));
-            }
+        if self.sent.contains_key(&key) {
             return;
-        };
-        tracing::error!(target: LOG, subject = %abridged(subject), "cannot subscribe: {why}");
-        self.refused.insert(key, why);
+        }
+        let (subject, queue) = &key;
+        self.last_id += 1;
+        let id = if queue.is_empty() { self.last_id } else { QUEUE_IDS | self.last_id };
+        if codec::subscribe(output, subject, queue, id).is_err() {
+            tracing::error!(target: LOG, subject = %abridged(subject), "cannot subscribe: {UNSENDABLE}");
+            self.refused.insert(key);
+            return;
+        }
+        if queue.is_empty() {
+            self.plain.insert(subject, id);
+        }
+        self.sent.insert(key, id);
     }
 
     pub(super) fn remove(&mut self, output: &mut Vec<u8>, key: Key) {
         self.refused.remove(&key);
-        if self.wanted.remove(&key) {
-            self.on_server(key).for_each(|key| self.release(output, &key));
+        let Some(id) = self.sent.remove(&key) else { return };
+        let (subject, queue) = key;
+        if queue.is_empty() {
+            self.plain.remove(&subject);
         }
+        codec::unsubscribe(output, id);
     }
 
     /// Sends all subscriptions again. The server ignores those that it has.
     pub(super) fn repeat(&self, output: &mut Vec<u8>) {
-        for ((subject, queue), (id, _)) in &self.sent {
-            let _ = self.dialect.subscribe(output, (subject, queue), *id);
+        for ((subject, queue), id) in &self.sent {
+            // Each has been encoded before.
+            let _ = codec::subscribe(output, subject, queue, *id);
         }
     }
 
@@ -121,54 +74,8 @@ impl Subscriptions {
 
     /// Describes one of the subscriptions that cannot be sent.
     pub(super) fn refusal(&self) -> Option<String> {
-        let ((subject, _), why) = self.refused.first_key_value()?;
-        Some(format!("cannot subscribe to {} on the NATS server: {why}", abridged(subject)))
-    }
-
-    /// The subscriptions on the server that stand for one of the core's.
-    fn on_server(&self, (subject, queue): Key) -> impl Iterator<Item = Key> + use<> {
-        let is_jetstream = subject.starts_with(b"$JS.");
-        let shared = |tokens: &&[u8]| {
-            let end = memchr::memmem::find(&subject, tokens)? + tokens.len();
-            Some(Bytes::from([&subject[..end], b">"].concat()))
-        };
-        let (wider, marker) = match self.form {
-            _ if !queue.is_empty() => (None, None),
-            Form::Shared if is_jetstream => (CONSUMER_SUBJECTS.iter().find_map(shared), None),
-            Form::Marked if !is_jetstream => {
-                (None, Some((subject.clone(), Bytes::from([MARKER, &subject].concat()))))
-            }
-            _ => (None, None),
-        };
-        [(wider.unwrap_or(subject), queue)].into_iter().chain(marker)
-    }
-
-    fn acquire(&mut self, output: &mut Vec<u8>, key: Key) {
-        if let Some((_, users)) = self.sent.get_mut(&key) {
-            *users += 1;
-            return;
-        }
-        let (subject, queue) = &key;
-        self.last_id += 1;
-        let id = if queue.is_empty() { self.last_id } else { QUEUE_IDS | self.last_id };
-        // Only a marker can be too long, and messages arrive without it.
-        let _ = self.dialect.subscribe(output, (subject, queue), id);
-        if self.dialect == Dialect::Client && queue.is_empty() {
-            self.plain.insert(subject, id);
-        }
-        self.sent.insert(key, (id, 1));
-    }
-
-    fn release(&mut self, output: &mut Vec<u8>, key: &Key) {
-        let Some((id, users)) = self.sent.get_mut(key) else { return };
-        *users -= 1;
-        if *users == 0 {
-            if key.1.is_empty() {
-                self.plain.remove(&key.0);
-            }
-            let _ = self.dialect.unsubscribe(output, (&key.0, &key.1), *id);
-            self.sent.remove(key);
-        }
+        let (subject, _) = self.refused.first()?;
+        Some(format!("cannot subscribe to {} on the NATS server: {UNSENDABLE}", abridged(subject)))
     }
 }
 
@@ -178,7 +85,7 @@ mod tests {
 
     #[test]
     fn the_oldest_matching_subscription_gets_the_original() {
-        let mut all = Subscriptions::new(Dialect::Client, Form::Exact, Permission::default());
+        let mut all = Subscriptions::default();
         let keys = [("a.*.c", ""), ("a.b.>", ""), ("a.b", ""), (">", ""), ("a.b", "queue")];
         let keys = keys.map(|(subject, queue)| (Bytes::from(subject), Bytes::from(queue)));
         keys.iter().for_each(|key| all.add(&mut Vec::new(), key.clone()));

@@ -67,8 +67,6 @@ impl Urls {
         let mut urls = Self::default();
         for group in entries.iter().flat_map(|entry| split_before_schemes(entry)) {
             let (scheme, rest) = split_scheme(group).unwrap_or(("nats", group));
-            // The configuration of a nats-server uses this scheme for leaf connections.
-            let scheme = if scheme == "nats-leaf" { "nats" } else { scheme };
             // An unescaped password may contain '@', '/', '#' or ','.
             let (user_info, hosts) = rest.rsplit_once('@').unwrap_or(("", rest));
             if !user_info.is_empty() {
@@ -147,7 +145,7 @@ mod tests {
             ("tls://t%40ken@a,b", "tls://a tls://b t@ken None"),
             ("u:12,p/#?:%2C@a/?x", "nats://a u Some(\"12,p/#?:,\")"),
             ("nats://u:p@ss@a", "nats://a u Some(\"p@ss\")"),
-            ("nats-leaf://u:p@a,nats-leaf://u:p@b", "nats://a nats://b u Some(\"p\")"),
+            ("nats://u:p@a,nats://u:p@b", "nats://a nats://b u Some(\"p\")"),
             ("u:p@a,u:p@b", "nats: servers: ambiguous list"),
             ("nats://u:p@a,nats://u:q@b", "nats: servers: the URLs have different credentials"),
             ("nats://u:secret", "nats: servers: invalid URL"),

@@ -11,28 +11,19 @@ use crate::LOG;
 /// A way in which the server's setup keeps the node from serving clients correctly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Warning {
-    /// The server has JetStream, and sees the API requests.
-    ServerAnswers,
-    /// Another JetStream has answered a probe.
-    SecondJetStream,
     /// The server has refused a subscription because of its limit.
     SubscriptionLimit,
-    /// A publish, a delivery or a get exceeded `max_payload`.
+    /// A publish or a get exceeded `max_payload`.
     Oversized,
-    /// The server has sent one message in place of two.
-    MergedImports,
-    /// The server has changed the subject of a delivery.
-    CutSubject,
 }
 
 impl Warning {
     /// The time for which the warning lasts after its latest cause.
     const fn duration(self) -> Duration {
         match self {
-            Self::ServerAnswers => Duration::MAX,
-            // The node checks these again several times meanwhile.
-            Self::SecondJetStream | Self::SubscriptionLimit => Duration::from_secs(15),
-            Self::Oversized | Self::MergedImports | Self::CutSubject => Duration::from_mins(1),
+            // The node checks this again several times meanwhile.
+            Self::SubscriptionLimit => Duration::from_secs(15),
+            Self::Oversized => Duration::from_mins(1),
         }
     }
 }

@@ -10,9 +10,6 @@ use crate::pairs::{Hazard, Shape};
 impl Cluster {
     /// Counts a fault of a machine for every group of which it is a member.
     pub(crate) fn count_hazard(&mut self, machine: Machine, hazard: Hazard) {
-        if self.driver.is_none() {
-            return;
-        }
         for group in self.groups() {
             let LogEnd { voters, committed, .. } = self.best_end(group);
             let Some(known) = self.ledger.group(group).filter(|_| voters.contains(machine)) else {

@@ -19,7 +19,7 @@ fn recovering(machines: usize) -> Cluster {
 
 pub(in crate::cluster) fn recovering_with(setup: Setup) -> Cluster {
     let mut drivers = (0..).map(|it| Driver::draw(&mut setup.clone(), None, Dice::new(it)));
-    let driver = drivers.find(|driver| driver.recovers).unwrap();
+    let driver = drivers.find(Driver::recovers).unwrap();
     Cluster::with_driver(1, setup, driver)
 }
 
@@ -223,11 +223,8 @@ fn api(subject: &str, payload: &str) -> Request {
 fn the_operator_lifts_a_budget_that_is_too_small_for_a_catchup() {
     let (meta, stream, second) = (GroupId(0), GroupId(1), Duration::from_secs(1));
     let mut cluster = with_meta_group(3);
+    cluster.machines().into_iter().for_each(|at| cluster.restart_with_budget(at, None));
     let leader = cluster.wait_for_leader(meta);
-    cluster
-        .machines()
-        .into_iter()
-        .for_each(|at| cluster.deliver(at, Event::Adapt { memory_budget: None }));
     cluster.run_for(second);
     let config = r#"{"name":"S","subjects":["s.*"],"num_replicas":3,"storage":"memory"}"#;
     cluster.call(leader, meta, api("STREAM.CREATE.S", config), second * 5).unwrap();
@@ -240,9 +237,7 @@ fn the_operator_lifts_a_budget_that_is_too_small_for_a_catchup() {
     });
     cluster.run_for(second * 10);
     let small = cluster.followers(stream)[0];
-    cluster.crash(small);
-    cluster.restart(small);
-    cluster.deliver(small, Event::Adapt { memory_budget: Some(ByteCount::new(4096)) });
+    cluster.restart_with_budget(small, Some(4096));
     cluster.run_for(second * 10);
     assert!(!cluster.is_healthy(stream));
     cluster.heal();

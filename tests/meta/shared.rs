@@ -1,5 +1,4 @@
-//! Nodes from `Node::new`, with every option off, as a driver for the first release starts them.
-//! Such a driver also reports the servers and their clusters.
+//! A meta group that may have nats-servers as members. The driver reports the servers and their clusters.
 
 use jetwake::time::Duration;
 
@@ -7,7 +6,7 @@ use crate::moving::{move_without_catchups, stream, wait_for_places, want};
 use crate::rig::{Servers, ok};
 
 fn filled() -> Servers {
-    let mut servers = Servers::led_without_options(3);
+    let mut servers = Servers::led_shared(3);
     servers.create_stream("S", &stream(3, ""));
     servers.fill("S", 5);
     wait_for_places(&mut servers, 3, 5);
@@ -42,13 +41,13 @@ fn a_stream_and_its_consumer_are_scaled_and_outlast_a_restart() {
 #[test]
 fn no_replica_is_removed_before_the_remaining_ones_have_the_messages() {
     // A second member is not admitted without the messages; further ones need only the log.
-    move_without_catchups(Servers::led_without_options, 6);
+    move_without_catchups(Servers::led_shared, 6);
 }
 
 /// Fails if the group of a stream that is back counts as one of the cluster that it was to go to.
 #[test]
 fn a_move_to_another_cluster_that_is_taken_back_ends_in_the_first() {
-    let mut servers = Servers::led_without_options(6);
+    let mut servers = Servers::led_shared(6);
     (0..3).for_each(|at| servers.tag_in(at, "C", &[]));
     (3..6).for_each(|at| servers.tag_in(at, "D", &[]));
     servers.create_stream("S", &stream(3, ""));
