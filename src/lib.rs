@@ -208,6 +208,7 @@ pub mod raft;
 mod recovery;
 mod relay;
 pub mod replica;
+mod setup;
 mod shard;
 pub mod status;
 #[doc(hidden)]
@@ -237,4 +238,4 @@ pub use crate::{
 #[doc(hidden)]
 pub use internal::filter_tree::FilterTree;
 #[doc(hidden)]
-pub use internal::{budget, context, outbox, pace, random, sorted, usage};
+pub use internal::{budget, context, outbox, common, random, sorted, usage};

@@ -25,7 +25,6 @@ mod queries;
 #[doc(hidden)]
 pub mod requests;
 mod rig;
-mod setup;
 mod validate_config;
 
 use alloc::collections::VecDeque;
@@ -45,9 +44,9 @@ use crate::wake::earliest;
 
 pub use crate::internal::client_link::ClientCounters;
 pub use crate::pool::{Executor, Job};
+pub use crate::setup::{Setup, SharedGroup};
 pub use crate::wake::Wake;
 pub use queries::InvariantViolation;
-pub use setup::{Setup, SharedGroup};
 
 /// One server's replicas of all its Raft groups. See the [module documentation](self) for the
 /// contract.

@@ -19,7 +19,7 @@ use crate::groups::view::View;
 use crate::groups::{Groups, liveness};
 use crate::internal::opaque_box::OpaqueBox;
 use crate::jetstream::Accounts;
-use crate::node::Setup;
+use crate::setup::Setup;
 use crate::relay::Relay;
 use crate::time::Time;
 use crate::wake::{Wake, earliest};
@@ -190,9 +190,9 @@ impl Shard {
     }
 
     pub(crate) fn next_message(&mut self) -> Option<ToCoordinator> {
-        let Groups { pace, out, mail, me, .. } = &mut self.groups;
-        if !pace.pairs.news.is_empty() {
-            return Some(ToCoordinator::Contacts(take(&mut pace.pairs.news)));
+        let Groups { common, out, mail, me, .. } = &mut self.groups;
+        if !common.pairs.news.is_empty() {
+            return Some(ToCoordinator::Contacts(take(&mut common.pairs.news)));
         }
         let published = |message| ToCoordinator::Published(PeerMessage::own(*me, message).into());
         mail.pop_front().or_else(|| out.for_other_part.pop_front().map(published))
@@ -204,7 +204,7 @@ impl Shard {
         !groups.out.is_empty()
             || relay.is_due()
             || jetstream.is_due(groups)
-            || groups.pace.work.meter.has_fault()
+            || groups.common.work.meter.has_fault()
             || groups.next_flush() == Some(groups.now)
     }
 

@@ -278,7 +278,7 @@ mod tests {
         let mut out = Vec::new();
         write_head(&mut out);
         let (mut now, setup) =
-            (Time::ZERO, Setup { disk: crate::DiskFeatures::NONE, ..Setup::default() });
+            (Time::ZERO, Setup { disk: crate::options::DiskFeatures::NONE, ..Setup::default() });
         let mut node =
             Node::start(now, config.clone(), &setup).expect("the configuration is sound");
         write_record(&Record::Start(Box::new(Start { now, config, setup })), &mut out);

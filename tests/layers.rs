@@ -24,6 +24,7 @@ const LAYERS: &[&str] = &[
     // The interface between a node and its driver.
     "config",
     "options",
+    "setup",
     "event",
     "command",
     "declared_restore",
@@ -48,7 +49,9 @@ const LAYERS: &[&str] = &[
     "pairs",
     "clock_lead",
     "fitness",
-    "pace",
+    "occupancy",
+    "turns",
+    "common",
     "usage",
     "context",
     // Consensus, and the state machines.

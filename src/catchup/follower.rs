@@ -138,7 +138,7 @@ impl Follower {
         match event {
             Event::Stored { through } => return contents.store.stored(through),
             Event::StoreSynced { through, .. } => contents.store.synced(through),
-            Event::DeadlineReached => host.pace.work.free(now),
+            Event::DeadlineReached => host.common.work.free(now),
             _ => {}
         }
         let turn = &mut Turn { context: &mut host.context(now), contents, peers };
@@ -201,7 +201,7 @@ impl Follower {
             Phase::Verifying(verification) => verification.deadline(),
             Phase::Done | Phase::Differs => None,
         };
-        own.into_iter().chain(self.host.pace.work.deadline()).min()
+        own.into_iter().chain(self.host.common.work.deadline()).min()
     }
 
     /// Whether the catchup has ended, and how.

@@ -40,7 +40,7 @@ struct Scan {
 
 /// The servers that can deliver nothing for now.
 fn gone_servers(group: &Group, context: &Context<'_>) -> SortedSet<PeerId> {
-    let fitness = &context.pace.fitness;
+    let fitness = &context.common.fitness;
     let raft = &group.member.raft;
     // A server that has been down since this one started has no fitness.
     let is_gone = |peer: &PeerId| !fitness.has_pulsed(*peer) || !fitness.is_responsive(*peer);

@@ -65,8 +65,8 @@ impl Feed {
         let was_healthy = core::mem::replace(&mut self.is_healthy, health == Some(Health::Healthy));
         if core::mem::take(&mut host.is_view_stale) || was_healthy != self.is_healthy {
             let meta = self.review(&mut host.groups);
-            let (peers, pace) = (host.groups.peers.clone(), &host.groups.pace);
-            let facts = pace.cluster.clone();
+            let (peers, common) = (host.groups.peers.clone(), &host.groups.common);
+            let facts = common.cluster.clone();
             host.tell(ToShard::Cluster(ClusterView { peers, facts, meta }.into()));
         }
     }
@@ -74,7 +74,7 @@ impl Feed {
     /// Updates the facts that follow from the meta group, and returns its status.
     fn review(&mut self, groups: &mut Groups) -> Option<MetaStatus> {
         let group @ Group { member: Member { raft, .. }, .. } = groups.slots.get(groups.meta?)?;
-        let (meta, facts, applied) = (group.meta()?, &mut groups.pace.cluster, group.applied());
+        let (meta, facts, applied) = (group.meta()?, &mut groups.common.cluster, group.applied());
         // The disk must hold the assignments. After a rescue, only the renumbered log shows which of
         // them may be outdated.
         let knows = meta.was_current()

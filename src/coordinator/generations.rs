@@ -128,14 +128,14 @@ impl Generations {
         let acquainted = peers.iter().filter(|(_, known)| !known.history.runs.is_empty());
         let objections =
             Objections::await_from(host, acquainted.take(MAX_PEERS).map(|(id, _)| *id));
-        let Groups { config, now, me, out, pace, .. } = &mut host.groups;
-        pace.cluster.keeps_generations = true;
-        pace.cluster.was_cut_off = cut_off;
-        pace.cluster.was_declared |= is_declared;
-        pace.cluster.was_rolled_back =
+        let Groups { config, now, me, out, common, .. } = &mut host.groups;
+        common.cluster.keeps_generations = true;
+        common.cluster.was_cut_off = cut_off;
+        common.cluster.was_declared |= is_declared;
+        common.cluster.was_rolled_back =
             own.runs.last().is_some_and(|run| run.origin == Origin::RolledBack);
-        pace.cluster.meta_forked_at = meta_forked_at;
-        pace.cluster.disk_since =
+        common.cluster.meta_forked_at = meta_forked_at;
+        common.cluster.disk_since =
             (own.disk > 0 && own.rollbacks == 0).then_some(Time::from_nanos(own.disk));
         host.is_view_stale = true;
         let mut this = Self {
@@ -212,7 +212,7 @@ impl Generations {
                     return;
                 };
                 self.announced = stored;
-                for id in groups.pace.cluster.servers.clone() {
+                for id in groups.common.cluster.servers.clone() {
                     self.send(groups, id, true);
                 }
             }
@@ -510,7 +510,7 @@ impl Generations {
     fn raise(&mut self, host: &mut MetaHost, rollback: Rollback) {
         self.pending.insert(rollback.server, rollback.origin);
         self.raised = rollback.number;
-        let rollbacks = &mut host.groups.pace.cluster.rollbacks;
+        let rollbacks = &mut host.groups.common.cluster.rollbacks;
         rollbacks.retain(|it| it.server != rollback.server);
         rollbacks.push(rollback);
         host.is_view_stale = true;
@@ -574,15 +574,15 @@ impl Generations {
 
     /// Follows the lease, which may show that this server has been `uninformed` since some time.
     pub(super) fn note_lease(&mut self, host: &mut MetaHost, uninformed: Option<Time>) {
-        let Groups { pace, started, now, config, .. } = &mut host.groups;
+        let Groups { common, started, now, config, .. } = &mut host.groups;
         if let Some(since) = uninformed.and(uninformed.max(*started)) {
             if self.cut_off.is_none() && now.since(since) >= config.timers.heartbeat {
-                self.cut_off = Some(pace.wall.at(since));
+                self.cut_off = Some(common.wall.at(since));
                 self.is_dirty = true;
             }
-        } else if pace.cluster.knows_assignments && self.cut_off.take().is_some() {
+        } else if common.cluster.knows_assignments && self.cut_off.take().is_some() {
             self.is_dirty = true;
-            host.is_view_stale |= pace.cluster.was_cut_off.take().is_some();
+            host.is_view_stale |= common.cluster.was_cut_off.take().is_some();
         }
     }
 
@@ -591,7 +591,7 @@ impl Generations {
         let is_forked = host.group().is_some_and(|it| it.member.raft.recovery().is_forked());
         if is_forked && !self.is_meta_forked {
             let groups = &mut host.groups;
-            groups.pace.cluster.meta_forked_at = Some(groups.pace.wall.at(groups.now));
+            groups.common.cluster.meta_forked_at = Some(groups.common.wall.at(groups.now));
             self.is_dirty = true;
             self.next_store = groups.now;
             host.is_view_stale = true;
@@ -612,7 +612,7 @@ impl Generations {
         self.objections.tick(host);
         self.note_meta_fork(host);
         self.is_dirty |= self.declaration.expires(&host.groups);
-        self.note_members(&host.groups.pace.cluster.meta_members);
+        self.note_members(&host.groups.common.cluster.meta_members);
         let raised = self.raised;
         let is_reviewed = |groups: &Groups| shard.reviewed.min(reviewed_through(groups)) == raised;
         if self.swept < raised && is_reviewed(&host.groups) {
@@ -623,7 +623,7 @@ impl Generations {
         if !self.pending.is_empty() && is_reviewed(groups) {
             self.pending.clear();
             self.is_dirty = true;
-            groups.pace.cluster.rollbacks = Vec::new();
+            groups.common.cluster.rollbacks = Vec::new();
             host.is_view_stale = true;
         }
         if self.stores_at(groups.now, last_write) != Some(groups.now) {
@@ -638,7 +638,7 @@ impl Generations {
             peers: self.peers.iter().map(|(id, peer)| (*id, peer.known.clone())).collect(),
             pending: self.pending.clone().into_iter().collect(),
             cut_off: self.cut_off,
-            meta_forked_at: groups.pace.cluster.meta_forked_at,
+            meta_forked_at: groups.common.cluster.meta_forked_at,
             members: self.members.clone(),
             ran_alone: !self.peers.is_empty() && self.position_of_run() == self.own.runs.len(),
             is_declared: self.declaration.is_open(),

@@ -264,7 +264,7 @@ impl Ledger {
         let (Some(started), false) = (groups.started, matches!(health, Health::Aside(_))) else {
             return health;
         };
-        let limit = groups.pace.options.overdue_after;
+        let limit = groups.common.options.overdue_after;
         let Some(age) = now.since(Time::ZERO).checked_sub(limit) else { return health };
         // A paused state machine has announced that it will be late.
         let excused = |awaited: &Awaited| {

@@ -42,7 +42,7 @@ use crate::groups::succession::{Goal, Stage, Succession};
 use crate::ids::PeerId;
 use crate::jetstream::api::hand_over_group;
 use crate::jetstream::api::meta::{MetaApi, restore};
-use crate::node::Setup;
+use crate::setup::Setup;
 use crate::time::Time;
 use crate::wake::{Wake, earliest};
 use crate::wire::control::{Channel, Control, Revision};
@@ -97,7 +97,7 @@ impl Coordinator {
         let host = &mut self.host;
         name_servers(host, host.groups.peers.values().cloned().collect());
         host.groups.listen(Channel::Pulse);
-        if host.groups.pace.disk.sets_aside {
+        if host.groups.common.disk.sets_aside {
             host.groups.listen(Channel::Recovery);
         }
         self.await_shard();
@@ -106,7 +106,7 @@ impl Coordinator {
 
     /// Whether the disk keeps generations, and has not sent its record yet.
     pub(crate) const fn awaits_generations(&self) -> bool {
-        self.host.groups.pace.disk.generations && self.generations.is_none()
+        self.host.groups.common.disk.generations && self.generations.is_none()
     }
 
     /// The shard takes all requests, and passes on those for the coordinator.
@@ -183,7 +183,7 @@ impl Coordinator {
                 }
             }
             Event::ServersRemoved(names) => {
-                host.groups.pace.cluster.removed =
+                host.groups.common.cluster.removed =
                     names.iter().map(|it| PeerId::from_name(it)).collect();
             }
             Event::ServerTold { peer, server } => server_report::receive(host, peer, *server),
@@ -304,7 +304,7 @@ impl Coordinator {
             ToCoordinator::ServeAccounts(all) => host.with_meta(|it| it.serve_accounts(all)),
             ToCoordinator::Capacity(server) => {
                 self.report.hasten();
-                host.groups.pace.options.server.iter_mut().for_each(|own| own.clone_from(&server))
+                host.groups.common.options.server.iter_mut().for_each(|own| own.clone_from(&server))
             }
             ToCoordinator::ClusterName(name) => {
                 self.report.hasten();
@@ -368,12 +368,12 @@ impl Coordinator {
 
     /// Whether new clients should come to this server. If no other is fitter, they must.
     pub(crate) fn wants_clients(&self) -> bool {
-        !self.watch.is_leaving() && self.host.groups.pace.fitness.fitter_peers().next().is_none()
+        !self.watch.is_leaving() && self.host.groups.common.fitness.fitter_peers().next().is_none()
     }
 
     fn await_shard(&mut self) {
         self.unconfirmed += 1;
-        self.host.tell(ToShard::Confirm { is_isolated: self.host.groups.pace.fitness.is_isolated });
+        self.host.tell(ToShard::Confirm { is_isolated: self.host.groups.common.fitness.is_isolated });
     }
 
     /// Does the work that must wait until the shard has closed and erased the groups of deleted streams.

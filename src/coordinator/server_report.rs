@@ -44,8 +44,8 @@ pub(super) struct ServerReport {
 impl ServerReport {
     /// Reports this server after a meta record has changed its resources, and every two heartbeats.
     pub(super) fn review(&mut self, host: &mut MetaHost, shard: ShardStatus) {
-        let Groups { now, pace, .. } = &host.groups;
-        let is_idle = pace.options.server.is_some() && !self.is_measuring;
+        let Groups { now, common, .. } = &host.groups;
+        let is_idle = common.options.server.is_some() && !self.is_measuring;
         let Some(meta) = host.group().filter(|it| is_idle && !it.member.raft.is_opening()) else {
             return;
         };
@@ -87,7 +87,7 @@ impl ServerReport {
         (self.used, self.headroom, self.audience) = (used, headroom, audience);
         let (others, groups) =
             (host.group().map(|it| it.member.raft.others().clone()), &mut host.groups);
-        let Some(own) = &groups.pace.options.server else { return };
+        let Some(own) = &groups.common.options.server else { return };
         let marks = [
             (own.memory.get() == 0).then_some(NO_MEMORY),
             (own.disk.get() == 0).then_some(NO_FILES),
@@ -144,7 +144,7 @@ pub(super) fn name_servers(host: &mut MetaHost, names: Vec<String>) {
     groups.peers.extend(crate::groups::names_of_peers(&groups.config));
     let names = names.into_iter().chain([groups.config.name.clone()]);
     groups.peers.extend(names.map(|name| (PeerId::from_name(&name), name)));
-    groups.pace.cluster.servers =
+    groups.common.cluster.servers =
         groups.peers.keys().copied().filter(|it| *it != groups.me).collect();
     host.is_view_stale = true;
 }

@@ -76,7 +76,7 @@ impl Parameters {
             "the group's name is too long"
         } else if read.keep.as_ref().is_some_and(|name| name.len() > MAX_NAME) {
             "the server's name is too long"
-        } else if !groups.pace.disk.sets_aside {
+        } else if !groups.common.disk.sets_aside {
             "this server's driver does not support it"
         } else if pending >= MAX_OPEN {
             "too many requests are pending"
@@ -136,7 +136,7 @@ impl Surveys {
                 return groups.out.answer(request, refusal);
             }
         };
-        let (me, nonce, servers) = (groups.me, groups.random.bits(), &groups.pace.cluster.servers);
+        let (me, nonce, servers) = (groups.me, groups.random.bits(), &groups.common.cluster.servers);
         for server in servers {
             send(&mut groups.out, me, *server, Step::Survey { nonce, only: only.clone() });
         }

@@ -88,7 +88,7 @@ impl Watch {
                 self.lease.ask(peer, groups.now);
                 self.greet(groups, peer);
             }
-            Event::Disconnected(peer) => groups.pace.fitness.disconnected(peer),
+            Event::Disconnected(peer) => groups.common.fitness.disconnected(peer),
             Event::LameDuck => self.leaving = self.leaving.max(Some(Unfit::LameDuck)),
             Event::Stopping => self.leaving = self.leaving.max(Some(Unfit::Stopped)),
             Event::DiskFull(_) => {}
@@ -142,7 +142,7 @@ impl Watch {
         let outcome =
             self.pairs.tick(groups.now, max_message, (shard.groups + 256) * UNACKED_PER_GROUP);
         self.follow_pairs(groups, outcome);
-        groups.pace.fitness.tick(&self.pairs);
+        groups.common.fitness.tick(&self.pairs);
         self.has_ticked = true;
         true
     }
@@ -161,15 +161,15 @@ impl Watch {
         if !self.pairs.is_watched(from) {
             return;
         }
-        if groups.pace.fitness.receive(from, &vitals) {
+        if groups.common.fitness.receive(from, &vitals) {
             self.schedule_review().suspects.push((from, Duration::ZERO));
         }
-        if !groups.pace.cluster.knows_assignments {
+        if !groups.common.cluster.knows_assignments {
             let lag = vitals.wall.since(groups.wall_time());
-            groups.pace.cluster.clock_lag = groups.pace.cluster.clock_lag.max(lag);
+            groups.common.cluster.clock_lag = groups.common.cluster.clock_lag.max(lag);
         }
         let age = groups.wall_time().since(vitals.wall);
-        if groups.pace.fitness.clocks.entry(from).or_default().note(age) {
+        if groups.common.fitness.clocks.entry(from).or_default().note(age) {
             self.schedule_review().clocks.push(from);
         }
         if self.lease.receive(from, vitals) {
@@ -193,7 +193,7 @@ impl Watch {
     }
 
     fn send_pulse(&self, groups: &mut Groups, to: PeerId, pulse: Pulse) {
-        let (condition, misses_recipient) = (groups.pace.fitness.own, self.pairs.is_quiet(to));
+        let (condition, misses_recipient) = (groups.common.fitness.own, self.pairs.is_quiet(to));
         let (wall, lease) = (groups.wall_time(), self.lease.vitals(to, groups.now));
         let revision = Revision::CURRENT;
         let vitals = Vitals { condition, misses_recipient, wall, revision, ..lease };
@@ -218,7 +218,7 @@ impl Watch {
         if news.hands_over {
             self.handover.tick(&mut host.groups);
         }
-        let (contacts, fitness) = (self.pairs.contacts(), host.groups.pace.fitness.clone());
+        let (contacts, fitness) = (self.pairs.contacts(), host.groups.common.fitness.clone());
         let liveness = Liveness { contacts, fitness, fence: self.lease.fence(), news };
         host.tell(ToShard::Liveness(liveness.into()));
         let meta = host.meta().filter(|_| has_lease(host));
@@ -237,9 +237,9 @@ impl Watch {
                 host.follow_from_outside();
             }
             let has_others = host.group().is_some_and(|meta| !meta.member.raft.others().is_empty());
-            host.groups.pace.fitness.is_isolated &= has_others || shard.is_cut_off;
+            host.groups.common.fitness.is_isolated &= has_others || shard.is_cut_off;
             ledger.disk.tick(now, elapsed, ledger.oldest());
-            ledger.disk.compare(host.groups.pace.fitness.peer_latency());
+            ledger.disk.compare(host.groups.common.fitness.peer_latency());
         }
         let mut has_news = false;
         if has_lease(host)
@@ -260,12 +260,12 @@ impl Watch {
             self.leaving,
             self.has_failed.then_some(Unfit::FailedDisk),
             ledger.disk.unfit(),
-            host.groups.pace.disk_full.then_some(Unfit::FullDisk),
+            host.groups.common.occupancy.disk_full.then_some(Unfit::FullDisk),
             (self.lapsed_for >= self.pairs.silence()).then_some(Unfit::StaleMeta),
         ];
         let (unfit, latency) = (reasons.into_iter().flatten().max(), ledger.disk.latency());
         let own = Condition { unfit, latency, disconnected: shard.disconnected };
-        let has_changed = core::mem::replace(&mut host.groups.pace.fitness.own, own).unfit != unfit;
+        let has_changed = core::mem::replace(&mut host.groups.common.fitness.own, own).unfit != unfit;
         if has_news || has_changed {
             let peers: Vec<_> = self.pairs.watched().collect();
             peers.into_iter().for_each(|peer| self.greet(&mut host.groups, peer));
@@ -276,8 +276,8 @@ impl Watch {
 
     /// Passes the view on to the driver, and to placement.
     fn publish(&mut self, host: &mut MetaHost) {
-        let Groups { pace, out, me, .. } = &mut host.groups;
-        let (fitness, unfit) = (&pace.fitness, pace.fitness.unfit());
+        let Groups { common, out, me, .. } = &mut host.groups;
+        let (fitness, unfit) = (&common.fitness, common.fitness.unfit());
         if core::mem::replace(&mut self.reported, unfit) != unfit {
             out.push(Command::Report { group: None, report: Report::Fitness(unfit) });
         }

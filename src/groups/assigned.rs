@@ -107,10 +107,10 @@ pub(crate) fn to_erase(groups: &mut Groups, name: &str) -> Option<GroupName> {
 /// Erases a closed group that was deleted, unless it has stored messages while an earlier run was cut off.
 /// A meta replica that may be of another history erases nothing.
 pub(crate) fn erase(groups: &mut Groups, name: GroupName) {
-    if groups.pace.cluster.is_meta_forked {
+    if groups.common.cluster.is_meta_forked {
         return;
     }
-    if let Some(since) = groups.pace.cluster.was_cut_off {
+    if let Some(since) = groups.common.cluster.was_cut_off {
         groups.out.push(Command::SetAsideIfWritten { name: name.clone(), since });
     }
     groups.out.push(Command::EraseGroup(name));
@@ -156,7 +156,7 @@ fn describe_late_messages(groups: &Groups, group: &Group, late: &LateDeletions) 
     let stream =
         group.stream().filter(|_| is_deleted && group.member.takes_census() && !group.in_memory)?;
     let margin = if raft.leads() { Duration::ZERO } else { FOLLOWER_MARGIN };
-    let since = groups.pace.wall.at(late.informed.max(groups.started?) + margin).as_timestamp();
+    let since = groups.common.wall.at(late.informed.max(groups.started?) + margin).as_timestamp();
     let state = stream.info();
     let is_late = state.last_ts.unix_nanos().is_some_and(|time| time >= since);
     (state.messages > 0 && is_late).then(|| {
@@ -196,7 +196,7 @@ impl Groups {
     /// Handles [`Event::Opened`](crate::event::Event::Opened).
     pub(super) fn opened(&mut self, group: GroupId, disk: Opened) {
         let fixed = (group.0 as usize) < self.config.groups.len();
-        match !fixed && disk.is_blank() && !self.pace.cluster.knows_assignments {
+        match !fixed && disk.is_blank() && !self.common.cluster.knows_assignments {
             true => self.assigned.blank.push((group, disk)),
             false => Superseded::open(self, group, disk),
         }
@@ -204,7 +204,7 @@ impl Groups {
 
     /// Starts the groups with an empty disk once the assignments are confirmed.
     pub(super) fn open_blank(&mut self) {
-        if !self.assigned.blank.is_empty() && self.pace.cluster.knows_assignments {
+        if !self.assigned.blank.is_empty() && self.common.cluster.knows_assignments {
             for (group, disk) in core::mem::take(&mut self.assigned.blank) {
                 Superseded::open(self, group, disk);
             }
@@ -466,11 +466,11 @@ impl Groups {
         self.usage.set_in_flight(group.account, id, None);
         self.usage.count_in_tier(group.account, id, None);
         self.usage.set_arriving(group.account, &mut group.arriving, [0; 2]);
-        self.pace.count_stored(group.charged, [0; 2]);
+        self.common.occupancy.count_stored(group.charged, [0; 2]);
         self.footprint.remove(&group);
         self.memory.remove(&group);
         super::review_memory!(self);
-        self.pace.uncounted.remove(&id);
+        self.common.occupancy.uncounted.remove(&id);
         self.out.forget(id);
         self.timers.set(id, None);
         self.flushes.remove(id);

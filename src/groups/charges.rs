@@ -25,7 +25,7 @@ impl Charge {
     ) -> Option<Self> {
         let (account, stored) = (group.account, context.stored);
         let at = usize::from(group.stream()?.config().storage == StorageType::File);
-        let is_near = near_limits(stored, context.limits, context.pace)[at];
+        let is_near = near_limits(stored, context.limits, context.common)[at];
         // A stream counts its own publishes.
         if group.arriving != [0; 2] {
             usage.set_arriving(account, &mut group.arriving, [0; 2]);
@@ -37,11 +37,11 @@ impl Charge {
             context.stored =
                 usage.stored_for(account, stream.config(), stream.stored_bytes(), limit);
         }
-        let pace = &mut *context.pace;
-        (pace.arriving, pace.has_ample_room) =
+        let common = &mut *context.common;
+        (common.arriving.bytes, common.arriving.has_ample_room) =
             (usage.arrivals.node, !is_near && !usage.is_metering());
-        pace.account_has_arrivals = !pace.has_ample_room && usage.has_arrivals(account, group.id);
-        if pace.account_has_arrivals {
+        common.arriving.concerns_account = !common.arriving.has_ample_room && usage.has_arrivals(account, group.id);
+        if common.arriving.concerns_account {
             let expected = stored.account.saturating_add(usage.arrivals.of(account));
             context.stored.account = context.stored.account.max(expected);
         }
@@ -83,7 +83,7 @@ pub(super) fn count_stored(group: &mut Group, context: &mut Context<'_>) {
     let after = group.stored_by_type();
     let before = core::mem::replace(&mut group.charged, after);
     if before != after {
-        context.pace.count_stored(before, after);
+        context.common.occupancy.count_stored(before, after);
         let (before, after) = (before.iter().sum::<u64>(), after.iter().sum::<u64>());
         let stored = &mut context.stored;
         stored.node = (stored.node + after).saturating_sub(before);

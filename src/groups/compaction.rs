@@ -70,7 +70,7 @@ impl Group {
     pub(super) fn compact_log(&mut self, context: &mut Context<'_>) {
         if let StateMachine::Stream(stream) = &self.machine
             && self.in_memory
-            && context.pace.allowed.has_budget()
+            && context.common.allowed.has_budget()
         {
             self.compaction_requested |=
                 Relief::review(&mut self.relief, context, stream, &self.member.raft);

@@ -22,9 +22,9 @@ pub(super) struct Departures {
 
 impl Departures {
     pub(super) fn of(raft: &Raft, context: &Context<'_>) -> Self {
-        let fitness = &context.pace.fitness;
+        let fitness = &context.common.fitness;
         let removed =
-            || raft.others().iter().copied().filter(|it| context.pace.cluster.has_left(*it));
+            || raft.others().iter().copied().filter(|it| context.common.cluster.has_left(*it));
         let lagging =
             || removed().filter(|it| !raft.keeps_up(context, *it) || !fitness.is_responsive(*it));
         let is_down =

@@ -109,14 +109,14 @@ impl Groups {
                 });
             }
             Event::DiskFull(full) => {
-                self.pace.disk_full = full;
+                self.common.occupancy.disk_full = full;
                 if full {
                     self.wake_followers();
                 }
             }
             Event::LameDuck => super::recovery::prepare_to_stop(self),
-            Event::Stopping => self.pace.is_stopping = true,
-            Event::DiskExhausted(exhausted) => self.pace.disk_exhausted = exhausted,
+            Event::Stopping => self.common.is_stopping = true,
+            Event::DiskExhausted(exhausted) => self.common.occupancy.disk_exhausted = exhausted,
             Event::Holds(part, bytes) => {
                 self.memory.note_driver(part, bytes);
                 review_memory!(self);
@@ -146,7 +146,7 @@ impl Groups {
                 self.with(group, |group, _| group.compaction_requested = true)
             }
             Event::WallClockBehind { by } => {
-                self.pace.wall.behind = by;
+                self.common.wall.behind = by;
                 for group in self.ids().collect::<Vec<_>>() {
                     self.with_stream(group, |stream, cx| stream.wall_clock_changed(cx));
                 }
@@ -208,7 +208,7 @@ impl Groups {
                 // A member that lags keeps its records for long. Each is a slice of a driver's buffer,
                 // and would keep all of that from being freed.
                 let is_kept =
-                    cx.pace.allowed.has_budget() && group.leading.is_none() && !group.is_settled();
+                    cx.common.allowed.has_budget() && group.leading.is_none() && !group.is_settled();
                 let copy = is_kept.then(|| Bytes::copy_from_slice(payload));
                 let payload = copy.as_ref().unwrap_or(payload);
                 return group.handle_message(cx, from, subject, reply.take(), payload);
@@ -233,7 +233,7 @@ impl Groups {
             return self.out.answer(id, error_answer(ApiError::CLUSTER_NOT_AVAIL));
         }
         if let Request::Linearizable(query) = request {
-            let max = self.pace.options.linearizable_reads;
+            let max = self.common.options.linearizable_reads;
             return self.with(group, |group, cx| group.begin_query(cx, (id, query), max));
         }
         let only_proposes = match &request {
@@ -272,7 +272,7 @@ impl Groups {
                 self.with(id, |group, _| group.compaction_requested = true);
             }
         }
-        self.pace.work.free(self.now);
+        self.common.work.free(self.now);
         let mut repeats = 0;
         while let Some((time, group, wake)) = self.timers.first()
             && time <= self.now

@@ -12,7 +12,7 @@ use alloc::collections::VecDeque;
 
 use super::Groups;
 use crate::ids::{GroupId, WriteId};
-use crate::pace::Pace;
+use crate::common::Common;
 use crate::sorted::SortedSet;
 use crate::time::{Duration, Time};
 
@@ -78,8 +78,8 @@ impl Flushes {
     }
 
     /// When the next group may flush, unless a write completes earlier; `None` if none waits.
-    pub(super) fn due(&self, now: Time, pace: &Pace) -> Option<Time> {
-        let max = pace.options.flushes_in_flight.filter(|_| !self.speed.is_slow());
+    pub(super) fn due(&self, now: Time, common: &Common) -> Option<Time> {
+        let max = common.options.flushes_in_flight.filter(|_| !self.speed.is_slow());
         let is_full = max.is_some_and(|max| self.in_flight.len() >= max.get());
         let oldest = self.in_flight.front().filter(|_| is_full);
         (!self.waiting.is_empty()).then(|| oldest.map_or(now, |(_, until)| now.max(*until)))
@@ -89,8 +89,8 @@ impl Flushes {
 impl Groups {
     /// Flushes the next group. Returns false if none may flush now.
     pub(crate) fn flush_next(&mut self) -> bool {
-        let (flushes, max) = (&mut self.flushes, self.pace.options.flushes_in_flight);
-        if flushes.due(self.now, &self.pace) != Some(self.now) {
+        let (flushes, max) = (&mut self.flushes, self.common.options.flushes_in_flight);
+        if flushes.due(self.now, &self.common) != Some(self.now) {
             return false;
         }
         let next = flushes.waiting.range(GroupId(flushes.turn)..).next();

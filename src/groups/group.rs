@@ -353,7 +353,7 @@ impl Group {
             self.handle_announcement(context, from, sender, payload);
             return Effect::Any;
         }
-        if self.member.is_suspended(&recovery::surroundings(self), &context.pace.cluster) {
+        if self.member.is_suspended(&recovery::surroundings(self), &context.common.cluster) {
             return Effect::Any;
         }
         let StateMachine::Stream(stream) = &mut self.machine else {
@@ -563,7 +563,7 @@ impl Group {
             }
             super::charges::count_stored(self, context);
             recovery::tell_readers(self);
-            if recovery::facts(self, &context.pace.cluster).has_newer_config() {
+            if recovery::facts(self, &context.common.cluster).has_newer_config() {
                 self.stream_mut().into_iter().for_each(Stream::keep_logged_config);
             }
             if !self.take_notices(context) {
@@ -685,7 +685,7 @@ impl Group {
             stream.set_members(context, self.member.raft.others());
             stream.set_leader(context, self.member.raft.leader());
             if let Some(leader) = self.member.raft.leader() {
-                let lead = context.pace.fitness.clocks.get(&leader).map(|it| it.estimate);
+                let lead = context.common.fitness.clocks.get(&leader).map(|it| it.estimate);
                 stream.clock_lead =
                     lead.unwrap_or_default().as_nanos().try_into().unwrap_or(i64::MAX);
             }
@@ -693,7 +693,7 @@ impl Group {
                 .contents
                 .follow_snapshot(context, raft::LogMemory::snapshot_data(&mut self.member.raft));
             if stream.config().storage == StorageType::Memory {
-                let is_reserved = !context.pace.allowed.is_overbooked
+                let is_reserved = !context.common.allowed.is_overbooked
                     && crate::stream::costs::is_provided_for(stream);
                 stream.contents.is_reserved = is_reserved;
                 raft::LogMemory::set_reserved(&mut self.member.raft, is_reserved);

@@ -38,7 +38,7 @@ struct Offer {
 
 impl Handover {
     pub(crate) fn tick(&mut self, groups: &mut Groups) {
-        let fitness = &groups.pace.fitness;
+        let fitness = &groups.common.fitness;
         if fitness.own.unfit.is_none() {
             return *self = Self::default();
         }
@@ -60,7 +60,7 @@ impl Handover {
 
     fn transfer(&mut self, group: &mut Group, context: &mut Context<'_>) {
         let (raft, fitness, term) =
-            (&group.member.raft, &context.pace.fitness, group.member.raft.term());
+            (&group.member.raft, &context.common.fitness, group.member.raft.term());
         let others = raft.others().iter().copied();
         let mut peers: Vec<_> = others.filter(|it| fitness.is_responsive(*it)).collect();
         // A leader with a hung disk can neither vote nor catch a follower up, so it counts on the

@@ -199,7 +199,7 @@ impl Group {
 
     /// The fields of `jetwake` that every group has.
     fn group_info(&self, context: &Context<'_>, names: Names<'_>, status: &Status) -> Value {
-        let health = self.reported_health(context.now, context.timers, &context.pace.pairs);
+        let health = self.reported_health(context.now, context.timers, &context.common.pairs);
         let ago = |time| milliseconds(context.now.since(time));
         let name = |peer| names.name(peer);
         json!({
@@ -322,7 +322,7 @@ fn cluster(
     names: Names<'_>,
 ) -> ClusterInfo {
     let mut status = raft.status();
-    status.leader_since = status.leader_since.map(|since| context.pace.wall.at(since));
+    status.leader_since = status.leader_since.map(|since| context.common.wall.at(since));
     let mut info = cluster_info(View {
         me: raft.me(),
         now: context.now,
@@ -339,7 +339,7 @@ fn cluster(
         info.system_account = !info.traffic_account.is_empty();
     }
     // The first follower to respond completes a new group's quorum. The others are only late.
-    let fitness = &context.pace.fitness;
+    let fitness = &context.common.fitness;
     let is_running = |peer: PeerId| fitness.has_pulsed(peer) && fitness.is_responsive(peer);
     let is_new = raft
         .status()

@@ -61,12 +61,12 @@ impl Groups {
         for (at, what) in ["bytes in memory", "bytes in files"].into_iter().enumerate() {
             check_sum(
                 what,
-                self.pace.stored[at],
+                self.common.occupancy.stored[at],
                 self.slots.iter().map(|group| group.charged[at]),
             )?;
         }
         for group in self.slots.iter() {
-            if let Some(peer) = group.member.raft.unpaired_partner(&self.pace.pairs) {
+            if let Some(peer) = group.member.raft.unpaired_partner(&self.common.pairs) {
                 return Err(format!("group {} sleeps without pulses from {peer}", group.id));
             }
         }

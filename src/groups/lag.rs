@@ -130,7 +130,7 @@ impl Lag {
 
 /// Transfers the leadership to the fittest member that keeps up, if there is one.
 fn hand_over(context: &mut Context<'_>, raft: &mut Raft) {
-    let fitness = &context.pace.fitness;
+    let fitness = &context.common.fitness;
     let able = raft.others().iter().copied().filter(|peer| {
         raft.keeps_up(context, *peer)
             && fitness.is_responsive(*peer)

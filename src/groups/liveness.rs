@@ -72,13 +72,13 @@ impl Groups {
 pub(crate) fn follow(groups: &mut Groups, Liveness { contacts, fitness, fence, news }: Liveness) {
     let readers =
         |it: &Fitness| it.fitter_peers().filter(|_| it.avoids_reads()).collect::<Vec<_>>();
-    let moves_reads = readers(&fitness) != readers(&groups.pace.fitness);
-    let retired = &groups.pace.fitness.retired;
+    let moves_reads = readers(&fitness) != readers(&groups.common.fitness);
+    let retired = &groups.common.fitness.retired;
     let reviews_members =
         *retired != fitness.retired && retired.len().max(fitness.retired.len()) > 1;
-    groups.pace.pairs = Contacts { news: core::mem::take(&mut groups.pace.pairs.news), ..contacts };
-    groups.pace.fitness = fitness;
-    groups.pace.fitness.lease_end = fence.linearizable;
+    groups.common.pairs = Contacts { news: core::mem::take(&mut groups.common.pairs.news), ..contacts };
+    groups.common.fitness = fitness;
+    groups.common.fitness.lease_end = fence.linearizable;
     groups.view.fence = fence;
     for peer in news.changed {
         for id in groups.select(|Group { member: Member { raft, .. }, .. }| {
@@ -114,10 +114,10 @@ pub(crate) fn follow(groups: &mut Groups, Liveness { contacts, fitness, fence, n
 fn follow_sleep(groups: &mut Groups, from: PeerId, SleepChange { group, asleep_at }: SleepChange) {
     match (groups.names.get(&group).copied(), asleep_at) {
         (Some(id), Some(at)) => groups.with(id, |group, cx| {
-            let is_idle = group.may_sleep() && !cx.pace.disk_full;
+            let is_idle = group.may_sleep() && !cx.common.occupancy.disk_full;
             group.member.raft.leader_sleeps(cx, from, at, is_idle);
         }),
-        (None, Some(_)) => groups.pace.pairs.announce(from, SleepChange { group, asleep_at: None }),
+        (None, Some(_)) => groups.common.pairs.announce(from, SleepChange { group, asleep_at: None }),
         (Some(id), None) if groups.group_at(id).is_some_and(|it| it.member.raft.is_asleep()) => {
             inject_bug!(groups.config.limits, PartnerSleepsOn, { return });
             groups.with(id, |group, cx| group.member.raft.wake(cx));

@@ -304,7 +304,7 @@ impl Thresholds {
     /// therefore compacted early, unless a follower lacks its records and the node can spare them.
     pub(super) fn of(group: &Group, context: &Context<'_>) -> Self {
         let limit = context.limits.log_before_snapshot.get();
-        let (full, allowed) = (group.log_before_snapshot(context), context.pace.allowed);
+        let (full, allowed) = (group.log_before_snapshot(context), context.common.allowed);
         // The cost of an application's snapshot is unknown.
         let is_plain = matches!(group.machine, StateMachine::Plain(_));
         let (usual, forced) = if !group.in_memory || is_plain {

@@ -126,7 +126,7 @@ impl Group {
             }
             return;
         }
-        let count = context.pace.work.step().div_ceil(VISITS_PER_ASSIGNMENT);
+        let count = context.common.work.step().div_ceil(VISITS_PER_ASSIGNMENT);
         let taken = match steps.advance(meta.assignments(), count, context.limits) {
             Ok(None) => {
                 steps.due = Scheduler::after_step(context.now);

@@ -13,7 +13,7 @@ use crate::event::Opened;
 use crate::exchange::ToShard;
 use crate::ids::PeerId;
 use crate::internal::submitted::Submitted;
-use crate::node::Setup;
+use crate::setup::Setup;
 use crate::raft::Founding;
 use crate::time::Time;
 

@@ -84,9 +84,9 @@ use crate::ids::{GroupId, GroupName, PeerId};
 use crate::internal::open_batches::OpenBatches;
 use crate::ledger::Part;
 use crate::limits::Limits;
-use crate::node::Setup;
+use crate::setup::Setup;
 use crate::outbox::Outbox;
-use crate::pace::Pace;
+use crate::common::Common;
 use crate::raft::{Health, ProposeError};
 use crate::random::Random;
 use crate::sorted::SortedMap;
@@ -107,7 +107,7 @@ macro_rules! borrow_context {
             random: &mut $groups.random,
             out: &mut $groups.out,
             budget: &mut $groups.budget,
-            pace: &mut $groups.pace,
+            common: &mut $groups.common,
             batches: &$groups.batches,
             stored: $groups.usage.stored($account),
         }
@@ -118,16 +118,16 @@ use borrow_context;
 /// Applies what the totals of [`Memory`](memory::Memory) allow. The pool sizes the catchups of several shards.
 macro_rules! review_memory {
     ($groups:ident) => {{
-        let $crate::groups::Groups { memory, pace, budget, out, config, siblings, view, .. } =
+        let $crate::groups::Groups { memory, common, budget, out, config, siblings, view, .. } =
             &mut *$groups;
         let assignments = siblings.is_home().then(|| view.assignments());
         memory.count_shared(budget.total(), out, assignments);
-        memory.review(&mut pace.allowed, &config.limits, siblings.is_home().then_some(&mut *out));
+        memory.review(&mut common.allowed, &config.limits, siblings.is_home().then_some(&mut *out));
         if siblings.workers == 0 {
             let max = memory
                 .limit($crate::ledger::Part::Catchups, config.limits.stream_catchups_in_flight);
             $crate::groups::size_budget(budget, max.max(1), &config.limits);
-            if let Some(clients) = pace.options.clients.as_ref().filter(|_| out.clients.enabled) {
+            if let Some(clients) = common.options.clients.as_ref().filter(|_| out.clients.enabled) {
                 out.clients
                     .recent
                     .resize(memory.limit($crate::ledger::Part::Recent, clients.cache));
@@ -152,7 +152,7 @@ pub(crate) struct Groups {
     pub(crate) siblings: siblings::Siblings,
     pub(crate) budget: Budget,
     pub(crate) memory: memory::Memory,
-    pub(crate) pace: Pace,
+    pub(crate) common: Common,
     pub(crate) batches: OpenBatches,
     pub(crate) usage: Usage,
     pub(crate) footprint: footprint::Footprint,
@@ -223,7 +223,7 @@ impl Groups {
             siblings,
             budget: budget(&config.limits),
             memory: memory::Memory::default(),
-            pace: Pace::new(setup.options.clone(), setup.disk),
+            common: Common::new(setup.options.clone(), setup.disk),
             batches: OpenBatches::default(),
             usage: Usage::default(),
             footprint: footprint::Footprint::default(),
@@ -257,7 +257,7 @@ impl Groups {
                 groups.meta = Some(GroupId(index));
                 groups.cluster.clone_from(&meta.cluster);
                 if setup.shared(GroupId(index)).is_none() {
-                    groups.pace.options.server.get_or_insert_default();
+                    groups.common.options.server.get_or_insert_default();
                 }
             } else if !groups.siblings.is_home() {
                 continue;
@@ -355,7 +355,7 @@ impl Groups {
 
     /// The wall-clock time of the current event.
     pub(crate) fn wall_time(&self) -> Time {
-        self.pace.wall.at(self.now)
+        self.common.wall.at(self.now)
     }
 
     /// Bytes in flight for all stream catchups that the node serves.
@@ -366,7 +366,7 @@ impl Groups {
     /// The earliest deadline of a group, or the time at which the next group may flush.
     pub(crate) fn deadline(&self) -> Option<(Time, Wake)> {
         let flush = self.next_flush().map(|time| (time, Wake::Commands));
-        let free = earliest!(self.pace.work.deadline(), self.tidying.deadline());
+        let free = earliest!(self.common.work.deadline(), self.tidying.deadline());
         let free = free.map(|time| (time, Wake::Work));
 
         earliest!(flush, free, self.timers.deadline())
@@ -374,7 +374,7 @@ impl Groups {
 
     /// When the next group may flush, unless a write completes earlier; `None` if none waits.
     pub(crate) fn next_flush(&self) -> Option<Time> {
-        self.flushes.due(self.now, &self.pace)
+        self.flushes.due(self.now, &self.common)
     }
 
     /// Does the work for the assignments that the steps since the last call may have left.
@@ -390,7 +390,7 @@ impl Groups {
     /// Whether a replica is current at `now`, and if not, why. Only the node knows overdue commands.
     pub(crate) fn health(&self, id: GroupId, now: Time) -> Option<Health> {
         let group = self.group_at(id)?;
-        Some(group.reported_health(now, self.timers_of(group), &self.pace.pairs))
+        Some(group.reported_health(now, self.timers_of(group), &self.common.pairs))
     }
 
     /// Continues the catchups for which the budget has room again.

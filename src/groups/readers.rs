@@ -11,7 +11,7 @@ pub(crate) fn await_commits(groups: &mut Groups, id: GroupId) {
     let is_new = |group: &Group| {
         Readers::are_unexpected(&group.member.raft, groups.now, &groups.config.timers)
     };
-    if groups.pace.defers_commits && groups.group_at(id).is_some_and(is_new) {
+    if groups.common.defers_commits && groups.group_at(id).is_some_and(is_new) {
         groups.with(id, |group, context| Readers::arrive(&mut group.member.raft, context));
     }
 }

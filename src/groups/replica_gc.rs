@@ -64,7 +64,7 @@ impl Groups {
             let fate = match self.group_at(*id) {
                 Some(group) if group.member.raft.may_be_needed(*at) => Fate::Wait,
                 Some(group) => {
-                    fate_of_removed(&facts(group, &self.pace.cluster), Incarnation::of(at.term))
+                    fate_of_removed(&facts(group, &self.common.cluster), Incarnation::of(at.term))
                 }
                 None => Fate::Erase,
             };

@@ -241,11 +241,11 @@ impl Group {
             self.ask_whether_needed(context);
             return false;
         }
-        let has_lost_update = facts(self, &context.pace.cluster).has_lost_update()
+        let has_lost_update = facts(self, &context.common.cluster).has_lost_update()
             && self.member.raft.status().change.is_none();
         let Some(wanted) = &mut self.wanted else { return false };
         wanted.led = Some(self.member.raft.term());
-        if let Some(retirement) = Retirement::of(&self.member, &wanted.members, context.pace) {
+        if let Some(retirement) = Retirement::of(&self.member, &wanted.members, context.common) {
             let due = if let Step::Retire(due) = wanted.step { Some(due) } else { None };
             wanted.step = retirement
                 .advance(context, &mut self.member.raft, due)
@@ -256,8 +256,8 @@ impl Group {
             self.member.raft.stop_adding();
         }
         let can_join = |peer| {
-            !context.pace.cluster.has_left(peer)
-                && context.pace.fitness.of(peer) < Some(Unfit::FullDisk)
+            !context.common.cluster.has_left(peer)
+                && context.common.fitness.of(peer) < Some(Unfit::FullDisk)
         };
         let is_waiting =
             |peer: &PeerId| !self.member.raft.members().contains(peer) && can_join(*peer);
@@ -270,7 +270,7 @@ impl Group {
         let now = context.now;
         let (members, me) = (self.member.raft.members(), self.member.raft.me());
         let keeps_up = |peer| {
-            self.member.raft.keeps_up(context, peer) && context.pace.fitness.is_responsive(peer)
+            self.member.raft.keeps_up(context, peer) && context.common.fitness.is_responsive(peer)
         };
         let keeps_others_out = |peer| self.member.raft.keeps_others_out(context, peer);
         let departures = Departures::of(&self.member.raft, context);

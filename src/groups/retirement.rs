@@ -10,7 +10,7 @@ use super::Groups;
 use super::group::Group;
 use crate::context::Context;
 use crate::ids::PeerId;
-use crate::pace::Pace;
+use crate::common::Common;
 use crate::raft::{Change, Raft};
 use crate::replica::Member;
 use crate::time::Time;
@@ -27,8 +27,8 @@ pub(super) struct Retirement {
 
 impl Retirement {
     /// Returns `None` unless two of the `target` members retire, and the meta group could remove them.
-    pub(super) fn of(member: &Member, target: &[PeerId], pace: &Pace) -> Option<Self> {
-        let (raft, fitness) = (&member.raft, &pace.fitness);
+    pub(super) fn of(member: &Member, target: &[PeerId], common: &Common) -> Option<Self> {
+        let (raft, fitness) = (&member.raft, &common.fitness);
         if fitness.retired.is_empty() || target.len() != 3 || !member.takes_census() {
             return None;
         }
@@ -38,7 +38,7 @@ impl Retirement {
         };
         let mut staying = target.iter().filter(stays);
         let survivor = *staying.next()?;
-        let servers = &pace.cluster.meta_members;
+        let servers = &common.cluster.meta_members;
         let applies = staying.next().is_none()
             && servers.iter().filter(stays).count() > servers.len() / 2
             && raft.members().contains(&survivor)
@@ -59,7 +59,7 @@ impl Retirement {
         if context.now < due {
             return Some(due);
         }
-        let runs = |peer| raft.keeps_up(context, peer) && context.pace.fitness.is_responsive(peer);
+        let runs = |peer| raft.keeps_up(context, peer) && context.common.fitness.is_responsive(peer);
         if self.survivor == raft.me() && (runs(first) || runs(second)) {
             let leaving = if runs(first) { second } else { first };
             // A change that is rejected is retried.
@@ -72,19 +72,19 @@ impl Retirement {
 /// Whether a survivor still needs this server to commit its removal of the other member, which has retired
 /// or [departed](super::departure).
 pub(crate) fn is_needed(groups: &Groups) -> bool {
-    let Groups { pace, me, .. } = groups;
+    let Groups { common, me, .. } = groups;
     groups.slots.iter().any(|Group { member, wanted, .. }| {
         let raft = &member.raft;
         let committed = raft.membership().at(raft.log().commit());
         let Some(wanted) = wanted.as_ref().filter(|_| committed.size() == 3) else { return false };
-        let survives = |peer| peer != *me && pace.fitness.is_responsive(peer);
-        match Retirement::of(member, &wanted.members, pace) {
+        let survives = |peer| peer != *me && common.fitness.is_responsive(peer);
+        match Retirement::of(member, &wanted.members, common) {
             Some(Retirement { survivor }) => survives(survivor),
             None => {
                 committed.contains(me)
                     && committed
                         .iter()
-                        .any(|it| pace.cluster.has_left(it) && !pace.fitness.is_responsive(it))
+                        .any(|it| common.cluster.has_left(it) && !common.fitness.is_responsive(it))
                     && committed.iter().any(survives)
             }
         }

@@ -73,7 +73,7 @@ impl Groups {
             self.flushes.insert(id);
         }
         if group.delivery_bytes != group.cost.of_part(Part::Reads) {
-            let change = self.memory.update(group, &self.pace.allowed, &self.config.limits);
+            let change = self.memory.update(group, &self.common.allowed, &self.config.limits);
             self.tidying.note(self.now, id, change);
             review_memory!(self);
         }
@@ -142,7 +142,7 @@ impl Groups {
             borrow_context!(self, group.account, self.stretch.of(group, &self.config));
         let names = Names { of_peers: &self.peers, cluster: &self.cluster };
         let charge = Charge::begin(&mut self.usage, group, &mut context);
-        group.member.raft.count_pulses(&context.pace.pairs);
+        group.member.raft.count_pulses(&context.common.pairs);
         let was_asleep = group.member.raft.is_asleep();
         let effect = step(group, &mut context, names);
         if let Some(charge) = charge {
@@ -188,14 +188,14 @@ impl Groups {
             }
         }
         self.footprint.update(group);
-        let change = self.memory.update(group, &self.pace.allowed, &self.config.limits);
+        let change = self.memory.update(group, &self.common.allowed, &self.config.limits);
         self.tidying.note(self.now, id, change);
-        self.pace.pairs.watch(group.member.raft.others());
+        self.common.pairs.watch(group.member.raft.others());
         match &group.machine {
-            StateMachine::Stream(stream) if stream.is_uncounted() => self.pace.uncounted.insert(id),
-            _ => self.pace.uncounted.remove(&id),
+            StateMachine::Stream(stream) if stream.is_uncounted() => self.common.occupancy.uncounted.insert(id),
+            _ => self.common.occupancy.uncounted.remove(&id),
         };
-        if self.pace.options.leadership_changes {
+        if self.common.options.leadership_changes {
             group.announce_leadership(&mut self.out);
         }
         group.other_deadline = group.deadline_besides_raft();
@@ -218,7 +218,7 @@ impl Groups {
         // so the earlier timer may stay, and find nothing due.
         let is_postponed = |(set, _): (Time, Wake)| matches!(deadline, Some((new, Wake::Election)) if self.now < set && set <= new);
         let set = self.timers.get(id);
-        if set != deadline && (self.pace.pairs.peers.is_empty() || !set.is_some_and(is_postponed)) {
+        if set != deadline && (self.common.pairs.peers.is_empty() || !set.is_some_and(is_postponed)) {
             self.timers.set(id, deadline);
         }
     }

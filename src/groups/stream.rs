@@ -237,11 +237,11 @@ impl Groups {
 
     /// Issues the reads of the pages that readers have found missing. Returns whether one has.
     pub(crate) fn read_pages(&mut self) -> bool {
-        let Self { pace, slots, out, .. } = self;
-        let has_fault = pace.work.meter.has_fault();
+        let Self { common, slots, out, .. } = self;
+        let has_fault = common.work.meter.has_fault();
         if has_fault {
-            pace.work.meter.clear_fault();
-            pace.paging.retain(|id| {
+            common.work.meter.clear_fault();
+            common.paging.retain(|id| {
                 slots.get_mut(*id).and_then(Group::stream_mut).is_some_and(|it| it.read_pages(out))
             });
         }
@@ -250,7 +250,7 @@ impl Groups {
 
     /// The time of the next step of a search in any stream.
     pub(crate) fn resume_at(&self) -> Time {
-        let streams = self.pace.paging.iter().filter_map(|id| self.stream(*id));
+        let streams = self.common.paging.iter().filter_map(|id| self.stream(*id));
         streams
             .fold(Scheduler::after_step(self.now), |at, it| at.max(it.index().resume_at(self.now)))
     }

@@ -33,7 +33,7 @@ impl Groups {
 
     /// Follows the number of assignments. Without pulses, only the timers would notice a failure.
     pub(super) fn stretch_timers(&mut self) {
-        let assignments = self.assignments().filter(|_| !self.pace.pairs.silence.is_zero());
+        let assignments = self.assignments().filter(|_| !self.common.pairs.silence.is_zero());
         let (groups, timers) = (assignments.map_or(0, |it| it.group_count()), &self.config.timers);
         let per_beat = (HEARTBEATS_PER_SECOND * timers.heartbeat.as_micros()).max(1);
         let wanted = groups as u128 * 1_000_000;

@@ -62,7 +62,7 @@ impl Succession {
         if !Self::can_drain(group, context) {
             return finish(group, context, goal);
         }
-        let has_clients = context.pace.options.clients.is_some();
+        let has_clients = context.common.options.clients.is_some();
         let stage = match group.machine {
             _ if has_clients => Stage::Holding,
             StateMachine::Consumer(_) => Stage::Drained,
@@ -118,7 +118,7 @@ impl Succession {
         }
         // A stream that cannot hold its publishes has unsubscribed, so no batch can go on.
         let awaits_batches =
-            waited < MAX_BATCHES && (this.is_held || context.pace.options.clients.is_none());
+            waited < MAX_BATCHES && (this.is_held || context.common.options.clients.is_none());
         if is_hopeless
             || waited >= MAX_DRAIN
             || this.stage == Stage::Draining && is_idle(group, awaits_batches)
@@ -128,7 +128,7 @@ impl Succession {
         let has_successor = match this.goal {
             Goal::StepDown(_) => true,
             Goal::Transfer(to) => {
-                group.member.raft.keeps_up(context, to) && context.pace.fitness.is_responsive(to)
+                group.member.raft.keeps_up(context, to) && context.common.fitness.is_responsive(to)
             }
             Goal::Leave => false,
         };
@@ -145,9 +145,9 @@ impl Succession {
 
     /// Whether the group serves JetStream's clients, and can commit their requests.
     fn can_drain(group: &Group, context: &Context<'_>) -> bool {
-        let (raft, fitness) = (&group.member.raft, &context.pace.fitness);
+        let (raft, fitness) = (&group.member.raft, &context.common.fitness);
         let responsive = raft.others().iter().filter(|it| fitness.is_responsive(**it)).count();
-        !context.pace.is_stopping
+        !context.common.is_stopping
             && group.leading.is_some()
             && !matches!(group.machine, StateMachine::Plain(_))
             && (group.in_memory || fitness.own.unfit < Some(Unfit::HungDisk))

@@ -40,11 +40,11 @@ impl View {
     }
 
     pub(crate) fn update(groups: &mut Groups, ClusterView { peers, facts, meta }: ClusterView) {
-        let has_learned = facts.knows_assignments && !groups.pace.cluster.knows_assignments;
-        let has_rollback = facts.last_rollback() > groups.pace.cluster.last_rollback();
-        let may_list = facts.keeps_generations && !groups.pace.cluster.keeps_generations;
-        let has_new_members = facts.meta_members != groups.pace.cluster.meta_members;
-        (groups.peers, groups.pace.cluster) = (peers, facts);
+        let has_learned = facts.knows_assignments && !groups.common.cluster.knows_assignments;
+        let has_rollback = facts.last_rollback() > groups.common.cluster.last_rollback();
+        let may_list = facts.keeps_generations && !groups.common.cluster.keeps_generations;
+        let has_new_members = facts.meta_members != groups.common.cluster.meta_members;
+        (groups.peers, groups.common.cluster) = (peers, facts);
         if may_list && groups.siblings.is_home() {
             recovery::Copies::refresh(groups);
         }
@@ -53,7 +53,7 @@ impl View {
         }
         let Some(meta @ MetaStatus { id, has_left, .. }) = meta else { return };
         let members = meta.others.clone();
-        groups.pace.cluster.outside_of = has_left.then(|| members.to_vec());
+        groups.common.cluster.outside_of = has_left.then(|| members.to_vec());
         let before = groups.view.meta.replace(meta).filter(|it| it.has_left).map(|it| it.others);
         (groups.view.openings, groups.view.is_changing) = (Openings::default(), false);
         groups.has_changed = true;
@@ -70,7 +70,7 @@ impl View {
             }
         }
         if has_new_members {
-            let is_removed = |peer: &_| groups.pace.cluster.has_left(*peer);
+            let is_removed = |peer: &_| groups.common.cluster.has_left(*peer);
             for id in groups.select(|it| {
                 it.member.raft.leads() && it.member.raft.others().iter().any(is_removed)
             }) {

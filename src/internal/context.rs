@@ -3,8 +3,9 @@
 use crate::budget::Budget;
 use crate::internal::open_batches::OpenBatches;
 use crate::limits::{Limits, Timers};
+use crate::options::{DiskFeatures, Options};
 use crate::outbox::Outbox;
-use crate::pace::Pace;
+use crate::common::Common;
 use crate::random::Random;
 use crate::time::Time;
 use crate::usage::Stored;
@@ -24,8 +25,8 @@ pub struct Context<'a> {
     pub out: &'a mut Outbox,
     /// The bytes in flight of all catchups that the node serves.
     pub budget: &'a mut Budget,
-    /// The schedule on which streams take turns to scrub, and the wall clock's offset.
-    pub pace: &'a mut Pace,
+    /// The state that the groups have in common.
+    pub common: &'a mut Common,
     /// The count of open atomic batches.
     pub batches: &'a OpenBatches,
     /// The bytes stored before the event, on the node and by this group's account.
@@ -36,7 +37,7 @@ impl Context<'_> {
     /// The wall-clock time of the event. Use it for message timestamps and everything compared with
     /// them, never for timers.
     pub(crate) fn wall_time(&self) -> Time {
-        self.pace.wall.at(self.now)
+        self.common.wall.at(self.now)
     }
 }
 
@@ -48,7 +49,7 @@ pub(crate) struct Host {
     random: Random,
     pub(crate) out: Outbox,
     pub(crate) budget: Budget,
-    pub(crate) pace: Pace,
+    pub(crate) common: Common,
     batches: OpenBatches,
 }
 
@@ -57,14 +58,14 @@ impl Host {
         // A peer has one catchup here, whose window is its share.
         let budget = Budget::new(limits.stream_catchups_in_flight.get(), u64::MAX);
         let (out, batches) = Default::default();
-        let pace = Pace::new(crate::Options::default(), crate::DiskFeatures::NONE);
-        Self { limits, timers, random: Random::new(seed), out, budget, pace, batches }
+        let common = Common::new(Options::default(), DiskFeatures::NONE);
+        Self { limits, timers, random: Random::new(seed), out, budget, common, batches }
     }
 
     #[inline(always)]
     pub(crate) fn context(&mut self, now: Time) -> Context<'_> {
-        let Self { limits, timers, random, out, budget, pace, batches } = self;
+        let Self { limits, timers, random, out, budget, common, batches } = self;
         let stored = Stored::default();
-        Context { now, limits, timers, random, out, budget, pace, batches, stored }
+        Context { now, limits, timers, random, out, budget, common, batches, stored }
     }
 }

@@ -11,7 +11,7 @@ use self::tiers::Tiers;
 use crate::ids::GroupId;
 use crate::limits::Limits;
 use crate::options::{AccountQuota, Quotas};
-use crate::pace::Pace;
+use crate::common::Common;
 use crate::sorted::{SortedMap, SortedSet};
 use crate::wire::{StorageType, StreamConfig};
 
@@ -239,10 +239,10 @@ impl Usage {
     }
 
     /// Whether a storage limit or a quota is near for one of this shard's streams.
-    pub(crate) fn is_near_limit(&self, limits: &Limits, pace: &Pace) -> bool {
+    pub(crate) fn is_near_limit(&self, limits: &Limits, common: &Common) -> bool {
         self.is_near_quota()
             || self.streams.iter().any(|(account, streams)| {
-                let near = near_limits(self.stored(*account), limits, pace);
+                let near = near_limits(self.stored(*account), limits, common);
                 near.into_iter().zip(streams).any(|(is_near, count)| is_near && *count > 0)
             })
     }

@@ -173,7 +173,7 @@ impl JetStream {
                 groups.memory.derive_limits(limits);
             }
             ClientEvent::CanHold => groups.out.can_hold = true,
-            ClientEvent::DeferCommits => groups.pace.defers_commits = true,
+            ClientEvent::DeferCommits => groups.common.defers_commits = true,
             ClientEvent::Held(name) => note_held(groups, &name),
             ClientEvent::Limits(new) => {
                 let limits = &mut groups.config.limits;
@@ -189,7 +189,7 @@ impl JetStream {
                 groups.tell(ToCoordinator::ClusterName(name));
             }
             ClientEvent::Capacity(server) => {
-                groups.pace.options.server.iter_mut().for_each(|own| own.clone_from(&server));
+                groups.common.options.server.iter_mut().for_each(|own| own.clone_from(&server));
                 groups.tell(ToCoordinator::Capacity(ServerOptions::clone(&server)));
             }
         }

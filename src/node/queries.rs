@@ -45,7 +45,7 @@ impl Node {
 
     /// The options of the node's [`Setup`](crate::Setup), with the changes that the driver has sent since.
     pub const fn options(&self) -> &Options {
-        &self.pool.home.groups.pace.options
+        &self.pool.home.groups.common.options
     }
 
     /// Looks up an open group by name.
@@ -66,7 +66,7 @@ impl Node {
     /// Returns a group's Raft state; `None` if there is no such group.
     pub fn status(&self, group: GroupId) -> Option<raft::Status> {
         self.group_at(group)
-            .map(|group| group.member.raft.status_with(&self.pool.home.groups.pace.pairs))
+            .map(|group| group.member.raft.status_with(&self.pool.home.groups.common.pairs))
     }
 
     /// Returns the `applied` index of a group's [`status`](Self::status), cheaply enough to call
@@ -92,7 +92,7 @@ impl Node {
 
     /// Returns the reason why this server should lead no group; `None` if it is fit.
     pub fn unfit(&self) -> Option<Unfit> {
-        self.coordinator.host.groups.pace.fitness.unfit()
+        self.coordinator.host.groups.common.fitness.unfit()
     }
 
     /// Whether new clients should come to this server: it is no lame duck, and no peer is fitter.
@@ -203,12 +203,12 @@ impl Node {
     /// publishes: `stored_bytes`, `max_file_store`, `max_memory_store` or `max_memory`.
     pub fn reached_storage_limit(&self) -> Option<&'static str> {
         let ([memory, files], server) = (
-            self.pool.home.groups.pace.stored_on_node(),
-            self.pool.home.groups.pace.options.server.as_ref(),
+            self.pool.home.groups.common.occupancy.stored_on_node(),
+            self.pool.home.groups.common.options.server.as_ref(),
         );
         if memory.saturating_add(files) >= self.pool.home.groups.config.limits.stored_bytes.get() {
             Some("stored_bytes")
-        } else if self.pool.home.groups.pace.allowed.refuses_data() {
+        } else if self.pool.home.groups.common.allowed.refuses_data() {
             Some("max_memory")
         } else if files > server?.disk.get() {
             Some("max_file_store")
@@ -250,7 +250,7 @@ impl Node {
     /// Returns the work done so far that grows with the data. The difference across one event and
     /// its commands measures how long that event delayed others, without a clock.
     pub fn work(&self) -> Work {
-        let all = self.pool.shards().map(|shard| shard.groups.pace.work.meter.read());
+        let all = self.pool.shards().map(|shard| shard.groups.common.work.meter.read());
         all.fold(Work::default(), |sum, it| Work {
             visited: sum.visited.wrapping_add(it.visited),
             removed: sum.removed.wrapping_add(it.removed),

@@ -31,7 +31,7 @@ use crate::groups::siblings::{HOME, Siblings, shard_of};
 use crate::ids::GroupId;
 use crate::internal::client_link::Route;
 use crate::internal::hashed::HashMap;
-use crate::node::Setup;
+use crate::setup::Setup;
 use crate::options::Sharding;
 use crate::relay::lookup::split_name;
 use crate::shard::Shard;
@@ -85,9 +85,9 @@ impl Pool {
 
     /// False if [`next_message`](Self::next_message) has nothing to do.
     pub(crate) fn may_have_message(&self) -> bool {
-        let Groups { pace, out, mail, .. } = &self.home.groups;
+        let Groups { common, out, mail, .. } = &self.home.groups;
         !(self.workers.is_empty()
-            && pace.pairs.news.is_empty()
+            && common.pairs.news.is_empty()
             && mail.is_empty()
             && out.for_other_part.is_empty())
     }
@@ -170,8 +170,8 @@ impl Pool {
             self.new_batches > home.config.limits.node_batches.saturating_sub(home.batches.count());
         for at in 0..self.workers.len() {
             let worker = &mut self.workers[at];
-            let Groups { usage, config, pace, .. } = &worker.shard.groups;
-            if worker.is_due && (lacks_batches || usage.is_near_limit(&config.limits, pace)) {
+            let Groups { usage, config, common, .. } = &worker.shard.groups;
+            if worker.is_due && (lacks_batches || usage.is_near_limit(&config.limits, common)) {
                 worker.run();
                 self.collect(at + 1);
                 self.share_totals();

@@ -17,18 +17,18 @@ impl Pool {
     /// Tells each shard what the others have taken of the node's limits.
     pub(super) fn share_totals(&mut self) {
         let (mut stored, mut uncounted, mut batches, mut scrub) = ([0; 2], 0, 0, Time::ZERO);
-        for Groups { pace, batches: own, .. } in self.groups_mut() {
+        for Groups { common, batches: own, .. } in self.groups_mut() {
             own.elsewhere = 0;
-            stored = [0, 1].map(|at| stored[at] + pace.stored[at]);
-            uncounted += pace.uncounted.len();
+            stored = [0, 1].map(|at| stored[at] + common.occupancy.stored[at]);
+            uncounted += common.occupancy.uncounted.len();
             batches += own.count();
-            scrub = scrub.max(pace.next);
+            scrub = scrub.max(common.scrubs);
         }
-        for Groups { pace, batches: own, .. } in self.groups_mut() {
-            pace.stored_elsewhere = [0, 1].map(|at| stored[at] - pace.stored[at]);
-            pace.is_counting_elsewhere = uncounted > pace.uncounted.len();
+        for Groups { common, batches: own, .. } in self.groups_mut() {
+            common.occupancy.stored_elsewhere = [0, 1].map(|at| stored[at] - common.occupancy.stored[at]);
+            common.occupancy.is_counting_elsewhere = uncounted > common.occupancy.uncounted.len();
             own.elsewhere = batches - own.count();
-            pace.next = scrub;
+            common.scrubs = scrub;
         }
         self.share_memory();
     }
@@ -42,16 +42,16 @@ impl Pool {
             cached += out.clients.recent.bytes();
         }
         let count = self.workers.len() as u64 + 1;
-        for Groups { memory, budget, out, pace, config, siblings, .. } in self.groups_mut() {
+        for Groups { memory, budget, out, common, config, siblings, .. } in self.groups_mut() {
             memory.elsewhere = held - memory.own();
-            memory.review(&mut pace.allowed, &config.limits, siblings.is_home().then_some(out));
+            memory.review(&mut common.allowed, &config.limits, siblings.is_home().then_some(out));
             let catchups = memory.limit(Part::Catchups, config.limits.stream_catchups_in_flight);
             size_budget(
                 budget,
                 part(catchups, in_flight, budget.total(), count).max(1),
                 &config.limits,
             );
-            let cache = pace.options.clients.as_ref();
+            let cache = common.options.clients.as_ref();
             let cache = cache.map_or(0, |clients| memory.limit(Part::Recent, clients.cache));
             let recent = &mut out.clients.recent;
             // A shard whose copies are never read again must not keep the others out.

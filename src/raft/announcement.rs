@@ -72,7 +72,7 @@ pub(crate) struct Readers {
 impl Readers {
     /// The reply subject for this member's ack of a record.
     pub(super) fn ack_mark(&mut self, context: &Context<'_>, index: Index) -> Option<Subject> {
-        (context.pace.defers_commits && self.until <= context.now).then(|| {
+        (context.common.defers_commits && self.until <= context.now).then(|| {
             self.deferred = index;
             Subject::from_static(PATIENT)
         })

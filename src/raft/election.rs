@@ -106,7 +106,7 @@ impl Candidate {
 /// Whether a member that has just started must first hear another, which may know that its disk was
 /// restored. Until then it neither campaigns nor votes.
 fn awaits_objections(raft: &Raft, context: &Context<'_>) -> bool {
-    let unheard = &context.pace.cluster.unheard;
+    let unheard = &context.common.cluster.unheard;
     let may_be_restored = !raft.mandate.policy.in_memory && raft.last_index() > Index::ZERO;
     unheard.iter().any(|peer| raft.others().contains(peer))
         && may_be_restored
@@ -227,7 +227,7 @@ impl Raft {
         // A leader that requests votes has given up its own lease.
         let ignored =
             self.state.has_lease(context, view!(self)) && self.leader() != Some(candidate);
-        let ignored = ignored || context.pace.fitness.is_deaf(candidate);
+        let ignored = ignored || context.common.fitness.is_deaf(candidate);
         if awaits_objections(self, context) {
             // The candidate repeats its request in its next term, unless this member wins first.
             self.hasten_election(context, candidate);

@@ -22,7 +22,7 @@ pub(super) fn election_timeout(context: &mut Context<'_>) -> Duration {
 impl Follower {
     /// Postpones a campaign once if one of the `others` is fitter. Returns whether it did.
     pub(super) fn yields(&mut self, context: &Context<'_>, others: &[PeerId]) -> bool {
-        let yields = !self.has_yielded && context.pace.fitness.yields_to_any(others);
+        let yields = !self.has_yielded && context.common.fitness.yields_to_any(others);
         if yields {
             self.has_yielded = true;
             self.timeout = match self.suspected_since {
@@ -45,7 +45,7 @@ impl Follower {
 /// Handles a poll from a follower's leader. If the members have deserted that leader, it has stepped down,
 /// and its census would wait for as long as this follower reports a leader.
 pub(crate) fn forget_deserted_leader(raft: &mut Raft, context: &Context<'_>) {
-    let is_deserted = raft.assigned && raft.members().are_deserted(context.pace);
+    let is_deserted = raft.assigned && raft.members().are_deserted(context.common);
     if let State::Follower(follower) = &mut raft.state {
         follower.leader.take_if(|_| is_deserted);
     }

@@ -200,7 +200,7 @@ impl Raft {
         // The leader may be a member that was added after the end of this log.
         let leader = check_identity(from, entry.leader.ok_or(DropReason::NoSender)?)?;
         // The heartbeats of a leader that gets no response would only prevent its replacement.
-        if leader == self.me || context.pace.fitness.is_deaf(leader) {
+        if leader == self.me || context.common.fitness.is_deaf(leader) {
             return Ok(());
         }
         let term = entry.leader_term.max(entry.term);
@@ -549,7 +549,7 @@ impl Raft {
     fn has_capacity(&self, context: &Context<'_>, entry: &AppendEntry, live: bool) -> bool {
         let declines =
             self.room.is_exhausted(context) && self.room.declines(&self.log, entry, live);
-        self.log.accepts(entry, context.limits, context.pace.allowed) && !declines
+        self.log.accepts(entry, context.limits, context.common.allowed) && !declines
     }
 
     /// Resumes a catchup that was waiting for this member's disk, once the disk has caught up.

@@ -450,7 +450,7 @@ impl Raft {
         let lost = context.timers.lost_quorum;
         let members = self.membership.current();
         if !leader.quorum_reachable(members, self.me, context.now, lost)
-            || self.assigned && members.are_deserted(context.pace)
+            || self.assigned && members.are_deserted(context.common)
         {
             return self.become_follower(context, None);
         }

@@ -83,7 +83,7 @@ impl Leader {
         let reachable = members.filter(|(_, progress)| progress.is_reachable(context));
         // Prefer a member that has caught up, the fittest, the requested one, the most up-to-date.
         let rank = |&(&peer, progress): &(&PeerId, &Progress)| {
-            let fitness = &context.pace.fitness;
+            let fitness = &context.common.fitness;
             let is_ready = fitness.is_responsive(peer) && progress.is_within(near, last);
             let applies = !lagging.followers.contains(&peer);
             (applies, is_ready, Reverse(fitness.of(peer)), to == Some(peer), progress.matched)

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use crate::ids::{Index, PeerId};
-use crate::pace::Pace;
+use crate::common::Common;
 use crate::wire::PeerState;
 use crate::wire::control::Unfit;
 
@@ -76,9 +76,9 @@ impl Members {
 
     /// Whether no quorum remains without the members whose servers were removed from the cluster and
     /// have stopped. Nothing is gained by waiting for those.
-    pub(crate) fn are_deserted(&self, pace: &Pace) -> bool {
+    pub(crate) fn are_deserted(&self, common: &Common) -> bool {
         let has_departed =
-            |peer| pace.cluster.has_left(peer) && pace.fitness.of(peer) == Some(Unfit::Stopped);
+            |peer| common.cluster.has_left(peer) && common.fitness.of(peer) == Some(Unfit::Stopped);
         self.size - self.iter().filter(|peer| has_departed(*peer)).count() < self.quorum()
     }
 

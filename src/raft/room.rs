@@ -43,8 +43,8 @@ impl Room {
     pub(super) fn ack_mark(&self, context: &Context<'_>) -> Option<Subject> {
         let is_full = match self.medium {
             Medium::Unlimited => false,
-            Medium::Disk => context.pace.disk_full,
-            Medium::Memory => !context.pace.allowed.admits(Part::Messages),
+            Medium::Disk => context.common.occupancy.disk_full,
+            Medium::Memory => !context.common.allowed.admits(Part::Messages),
         };
         is_full.then(|| Subject::from_static(DISK_FULL))
     }
@@ -52,8 +52,8 @@ impl Room {
     pub(super) fn is_exhausted(&self, context: &Context<'_>) -> bool {
         match self.medium {
             Medium::Unlimited => false,
-            Medium::Disk => context.pace.disk_exhausted,
-            Medium::Memory => context.pace.allowed.is_exhausted,
+            Medium::Disk => context.common.occupancy.disk_exhausted,
+            Medium::Memory => context.common.allowed.is_exhausted,
         }
     }
 

@@ -60,7 +60,7 @@ impl Raft {
         let is_due = leader.deadline().is_some_and(|(due, _)| due <= context.now);
         let was_idle = leader.idle_beats >= IDLE_BEATS && leader.beats[0] == self.last_index();
         let Some(at) = self.resting_at().filter(|_| is_due && was_idle) else { return };
-        let pairs = &mut context.pace.pairs;
+        let pairs = &mut context.common.pairs;
         let is_partner = |peer: &PeerId| {
             let contact = leader.peers.get(peer).and_then(|progress| progress.idle_since(at.1));
             pairs.of(*peer).is_paired && contact >= Some(leader.last_sent)
@@ -102,7 +102,7 @@ impl Raft {
         } else {
             self.wake(context);
             let woke = SleepChange { group: self.name.clone(), asleep_at: None };
-            context.pace.pairs.announce(leader, woke);
+            context.common.pairs.announce(leader, woke);
         }
     }
 
@@ -127,7 +127,7 @@ impl Raft {
         let Some(Sleep { partners, .. }) = self.sleep.take() else { return };
         for peer in partners {
             let woke = SleepChange { group: self.name.clone(), asleep_at: None };
-            context.pace.pairs.announce(peer, woke);
+            context.common.pairs.announce(peer, woke);
         }
         match &mut self.state {
             State::Leader(leader) => leader.resume_heartbeats(context),
@@ -149,7 +149,7 @@ impl Raft {
         inject_bug!(context.limits, SleepOutlivesPairing, { return });
         let (leads, quorum) = (self.leads(), self.members().quorum());
         let Some(Sleep { partners, .. }) = &mut self.sleep else { return };
-        if leads && context.pace.pairs.of(peer).is_down && partners.len() >= quorum {
+        if leads && context.common.pairs.of(peer).is_down && partners.len() >= quorum {
             *partners = partners.iter().copied().filter(|partner| *partner != peer).collect();
         } else {
             self.wake(context);

@@ -63,7 +63,7 @@ macro_rules! lend {
             view: $crate::raft::view!($member),
             now: $context.now,
             limits: $context.limits,
-            allowed: &$context.pace.allowed,
+            allowed: &$context.common.allowed,
             timers: $context.timers,
             random: $context.random,
             out: $context.out,

@@ -349,7 +349,7 @@ impl Caller {
             return;
         }
         self.abandon(groups, post, |groups, peer| {
-            groups.pace.fitness.of(peer) >= Some(Unfit::Silent)
+            groups.common.fitness.of(peer) >= Some(Unfit::Silent)
         });
         self.advance_all(groups, post, |route| route.retry_at <= now);
         self.routes.retain(|_, it| !it.queued.is_empty() || now.since(it.confirmed) < heartbeat);

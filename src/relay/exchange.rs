@@ -125,7 +125,7 @@ impl Exchanges {
         if !groups.out.clients.enabled && groups.consumer(group).is_some() {
             // A node without NATS clients begins to deliver only now. Until then, its driver may do that
             // itself, with `Request::Consumer`. The caller repeats its task.
-            groups.pace.options.clients = Some(ClientOptions::default());
+            groups.common.options.clients = Some(ClientOptions::default());
             groups.out.clients.is_only_for_relay = true;
             jetstream.start(groups);
             jetstream.handle(groups, ClientEvent::Connected { max_payload: u32::MAX.into() });

@@ -13,7 +13,7 @@ impl Member {
     /// Finds out who else may have the group. Call it first in each step.
     #[inline(always)]
     pub(crate) fn review_company(&mut self, context: &mut Context<'_>, around: &Surroundings<'_>) {
-        self.company = self.facts(around, &context.pace.cluster).company();
+        self.company = self.facts(around, &context.common.cluster).company();
         self.instruct(context);
     }
 
@@ -29,7 +29,7 @@ impl Member {
         around: &Surroundings<'_>,
         store: Option<Store>,
     ) -> Option<Action> {
-        if skips_corrupt_records(&self.facts(around, &context.pace.cluster))
+        if skips_corrupt_records(&self.facts(around, &context.common.cluster))
             && self.raft.skip_corrupt_record(context, store.is_some())
         {
             let through = self.raft.recovery().stored_end(self.raft.log()).index;
@@ -45,7 +45,7 @@ impl Member {
             Machine::Meta => Remains::Meta { lost_only_end: self.raft.log_damage().lost_only_end },
             Machine::Plain { recovered, .. } => Remains::Plain { applied: recovered },
         };
-        match next_step(self.phase(), &self.facts(around, &context.pace.cluster), remains) {
+        match next_step(self.phase(), &self.facts(around, &context.common.cluster), remains) {
             Step::Wait => None,
             Step::Commit => self.raft.commit_alone().then_some(Action::Settle),
             Step::Rebase => Some(Action::Rebase),

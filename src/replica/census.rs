@@ -269,12 +269,12 @@ impl Census {
         let is_starting = !around.had_leader && now.since(self.led_at) < timers.heartbeat * 2;
         let waits = is_starting && assigned.any(is_unasked)
             || now < self.verify_until && self.informant.is_some_and(|it| !self.has_responded(it))
-            || member.is_suspended(around, &context.pace.cluster);
+            || member.is_suspended(around, &context.common.cluster);
         member.awaits_census = waits;
         member.instruct(context);
         let raft = &member.raft;
         let quick = timers.heartbeat / QUICK_ROUNDS;
-        self.is_deserted = around.assignment.is_some() && raft.members().are_deserted(context.pace);
+        self.is_deserted = around.assignment.is_some() && raft.members().are_deserted(context.common);
         if self.round == 0 && (waits || self.is_deserted || !raft.is_intact()) {
             // Most impaired members hear from a leader within a heartbeat.
             let expects_none = self.rejoins || self.is_deserted || raft.is_alone();
@@ -344,7 +344,7 @@ impl Census {
         self.round += 1;
         let raft = &member.raft;
         let mut servers: SortedSet<_> =
-            member.facts(around, &context.pace.cluster).view(&self.replicas).electorate();
+            member.facts(around, &context.common.cluster).view(&self.replicas).electorate();
         servers
             .extend(self.informant.iter().chain(raft.others().iter()).chain(self.responses.keys()));
         let poll = Poll {
@@ -373,7 +373,7 @@ impl Census {
             found = Findings { has_consent: true, ..found }
         );
         let term = found.highest_term();
-        let facts = self.facts(member, around, &context.pace.cluster);
+        let facts = self.facts(member, around, &context.common.cluster);
         let decision = decide(member.phase(), &facts, &found);
         self.needs_outsider = decision.is_some() && needs_outsider(&facts, &found);
         self.verdict = decision.map(|it| it.verdict);
@@ -414,7 +414,7 @@ impl Census {
         around: &Surroundings<'_>,
     ) {
         let found = self.findings(context.now, context.timers);
-        match found_group(&self.facts(member, around, &context.pace.cluster), &found) {
+        match found_group(&self.facts(member, around, &context.common.cluster), &found) {
             Some(Founding::ExistsOn(peer)) => {
                 let what = format!("empty, but {peer} has had records of the group");
                 let damage = Damage::of_replica(Impairment::EMPTY_DISK, what);
@@ -432,7 +432,7 @@ impl Census {
         context: &mut Context<'_>,
         around: &Surroundings<'_>,
     ) -> Action {
-        let facts = self.facts(member, around, &context.pace.cluster);
+        let facts = self.facts(member, around, &context.common.cluster);
         let found = self.findings(context.now, context.timers);
         let plan = plan_rescue(&facts, &found, context.now, || context.random.bits() as u16);
         let Some(incarnation) = plan.incarnation else {

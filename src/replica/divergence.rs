@@ -121,7 +121,7 @@ impl Divergence {
         around: &Surroundings<'_>,
     ) {
         let found = census.findings(context.now, context.timers);
-        let facts = member.facts(around, &context.pace.cluster);
+        let facts = member.facts(around, &context.common.cluster);
         let rival = rival_leader(&facts, &found);
         if found.is_chosen || rival.is_some() && has_served_too(&facts, &found) {
             contest(member, context, &found);

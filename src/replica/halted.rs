@@ -50,7 +50,7 @@ impl Member {
             census.rejoins = self.rejoins();
             self.census = Some(Box::new(census));
         }
-        if needs_restart(&self.facts(around, &context.pace.cluster), self.halt.cause) {
+        if needs_restart(&self.facts(around, &context.common.cluster), self.halt.cause) {
             self.census = None;
         }
     }

@@ -194,7 +194,7 @@ impl Member {
         if self.phase == Phase::Renumbering && !self.raft.is_survivor() {
             self.enter(context, Phase::finish_rescue);
         }
-        if rescues_itself(&self.facts(around, &context.pace.cluster))
+        if rescues_itself(&self.facts(around, &context.common.cluster))
             && self.describe(around).exists()
         {
             return Some(Census::new(context).rescue_alone(self, context, around));
@@ -227,7 +227,7 @@ impl Member {
     /// Lets a server that has left the cluster lead only while no member on a remaining server can.
     #[inline(always)]
     fn review_outsider(&mut self, context: &mut Context<'_>, around: &Surroundings<'_>) {
-        let (raft, cluster) = (&self.raft, &context.pace.cluster);
+        let (raft, cluster) = (&self.raft, &context.common.cluster);
         let Some(assignment) = around.assignment.filter(|_| cluster.outside_of.is_some()) else {
             return;
         };
@@ -256,7 +256,7 @@ impl Member {
         let has_met_outsider = !self.raft.is_opening()
             && self.raft.sightings().take_visitor()
             && context
-                .pace
+                .common
                 .cluster
                 .servers
                 .iter()

@@ -81,7 +81,7 @@ impl Member {
             census.has_marked_disk = has_marked_disk;
         }
         if is_unused {
-            self.reviewed = context.pace.cluster.last_rollback();
+            self.reviewed = context.common.cluster.last_rollback();
         }
         if is_copy {
             self.consent(context);

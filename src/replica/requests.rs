@@ -88,7 +88,7 @@ impl Requests {
     }
 
     pub(super) fn read(&mut self, context: &mut Context<'_>, raft: &mut Raft, id: RequestId) {
-        let has_room = self.reads.len() < context.pace.options.linearizable_reads;
+        let has_room = self.reads.len() < context.common.options.linearizable_reads;
         match if has_room { raft.begin_read(context) } else { Err(ProposeError::Busy) } {
             Ok(read) => self.reads.push_back((id, read)),
             Err(error) => self.outcomes.push_back((id, Err(refusal(raft, error)))),

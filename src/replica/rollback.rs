@@ -44,7 +44,7 @@ impl Member {
         context: &mut Context<'_>,
         around: &Surroundings<'_>,
     ) -> bool {
-        let cluster = &context.pace.cluster;
+        let cluster = &context.common.cluster;
         let Some(rollback) = self.next_rollback(cluster) else { return false };
         let raft = &self.raft;
         // A leader may not have noticed yet that it has lost its quorum.

@@ -90,8 +90,8 @@ impl Replica {
         let now = now.min(END_OF_TIME);
         let seed = Random::salt(config.seed, &config.me.to_string());
         let mut host = Host::new(config.limits.clone(), config.timers.clone(), seed);
-        let pace = &mut host.pace;
-        pace.cluster.servers.extend(config.members.iter().filter(|peer| **peer != config.me));
+        let common = &mut host.common;
+        common.cluster.servers.extend(config.members.iter().filter(|peer| **peer != config.me));
         let around = Surroundings {
             // The driver empties the state machine when the replica is set aside.
             machine: Machine::Plain { recovered: Index::ZERO, has_state: false },
@@ -336,7 +336,7 @@ impl Replica {
             Step::State { nonce, replica, .. } if replica.fits(context.limits) => {
                 let (time, response) =
                     ((context.now, context.timers), Response { sender, nonce, replica });
-                match member.take_response(around, &context.pace.cluster, time, response) {
+                match member.take_response(around, &context.common.cluster, time, response) {
                     None => {}
                     Some(Reaction::SetAside(incarnation)) => self.set_aside(incarnation),
                     Some(reaction) => member.react(context, around, reaction),

@@ -242,7 +242,7 @@ impl Stream {
                 self.contents.removal.begin_entry(context);
                 let Contents { index, removal, .. } = &mut self.contents;
                 index.admit_removal(delete.sequence, &mut removal.allowance)?;
-                let erase = !delete.no_erase && context.pace.disk.erases;
+                let erase = !delete.no_erase && context.common.disk.erases;
                 if erase {
                     self.flush(context, changes, record);
                 }

@@ -343,7 +343,7 @@ impl Stream {
         let key = context.random.bits();
         let ids = context.limits.dedupe_ids;
         let mut contents = Contents::new(group, sync_subject(name), key, &config, ids);
-        contents.index.count_work(context.pace.work.meter.clone());
+        contents.index.count_work(context.common.work.meter.clone());
         Self {
             group,
             peers: Peers::new(me, &[]),
@@ -354,7 +354,7 @@ impl Stream {
             configured_by_log: false,
             updates: 0,
             key,
-            wall: context.pace.wall,
+            wall: context.common.wall,
             phase: Phase::Opening,
             suspension: resume::Suspension::default(),
             clock_lead: 0,

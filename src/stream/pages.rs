@@ -20,7 +20,7 @@ const MAX_KEYS_PER_RESIDENT: u64 = 16;
 impl Contents {
     /// Saves the index if that is due, and the store has been sent all its changes.
     fn save_index(&mut self, context: &mut Context<'_>, interval: u64, is_stored: bool) {
-        let may_save = context.pace.disk.pages && is_stored && !self.schedules.needs_all_messages();
+        let may_save = context.common.disk.pages && is_stored && !self.schedules.needs_all_messages();
         if !self.index.is_save_due(context.now, interval, may_save.then_some(self.erased_at)) {
             return;
         }
@@ -65,15 +65,15 @@ impl Stream {
     /// Writes the pages that exceed the index's memory, and reads those that it needs.
     pub(crate) fn exchange_pages(&mut self, context: &mut Context<'_>) {
         let is_file = self.config.storage == StorageType::File;
-        let Some(resident) = context.pace.resident_messages().filter(|_| is_file) else { return };
-        let resident = resident.min(context.pace.allowed.resident_messages.unwrap_or(u64::MAX));
+        let Some(resident) = context.common.resident_messages().filter(|_| is_file) else { return };
+        let resident = resident.min(context.common.allowed.resident_messages.unwrap_or(u64::MAX));
         let index = &mut self.contents.index;
         // A key takes far more memory than its message, and a write to it would wait for the page.
         let keys = if self.config.max_msgs_per_subject > 0 { index.subjects() as u64 } else { 0 };
         let resident = keys.clamp(resident, resident.saturating_mul(MAX_KEYS_PER_RESIDENT));
         index.write_pages((context.out, self.group), context.now, resident);
         if index.is_paging() {
-            context.pace.paging.insert(self.group);
+            context.common.paging.insert(self.group);
             let is_stored = self.is_current() && self.is_between_records();
             self.contents.save_index(context, resident, is_stored);
             self.contents.index.read_pages(context.out, self.group);

@@ -333,7 +333,7 @@ impl Stream {
         self.is_current()
             && at_boundary
             && (!self.peers.members.is_empty()
-                || self.sole == Some(false) && context.pace.disk.sets_aside)
+                || self.sole == Some(false) && context.common.disk.sets_aside)
     }
 
     fn read_again(

@@ -46,13 +46,13 @@ impl Removal {
     /// Grants the allowance of one step, once for each time. All events of a driver's turn share it.
     pub(super) fn begin_step(&mut self, context: &Context<'_>) {
         if self.granted.replace(context.now) != Some(context.now) {
-            self.allowance = Allowance::new(context.pace.work.step());
+            self.allowance = Allowance::new(context.common.work.step());
         }
     }
 
     /// Raises the allowance for one more message or delete.
     pub(super) fn begin_entry(&mut self, context: &Context<'_>) {
-        let step = context.pace.work.step();
+        let step = context.common.work.step();
         self.allowance.add(step / STEP_PER_ENTRY, step);
     }
 }
@@ -91,7 +91,7 @@ impl Contents {
     /// Empties the index and the TTLs at once, and frees their memory in steps.
     pub(super) fn discard_messages(&mut self, context: &mut Context<'_>) {
         let garbage = self.index.drain().chain(self.lifetimes.clear());
-        context.pace.work.discard(context.now, garbage);
+        context.common.work.discard(context.now, garbage);
     }
 
     /// Applies a delete that erases its message, and returns whether the replica had it. Add-only mode
@@ -269,7 +269,7 @@ impl Contents {
         let mut removed = Ranges::default();
         let done = self.remove_deletions(context, &mut removed).is_ok();
         // A snapshot does not say which message was erased. It may also have been only in the log.
-        let erases = context.pace.disk.erases && self.erased_at > self.applied.index;
+        let erases = context.common.disk.erases && self.erased_at > self.applied.index;
         if !removed.is_empty() || erases && done {
             removed.sort();
             let change = match self.index.messages() {

@@ -82,7 +82,7 @@ impl Stream {
         {
             return;
         }
-        if let Err(until) = context.pace.work.admit(context.now) {
+        if let Err(until) = context.common.work.admit(context.now) {
             self.suspension.until = Some(until);
             return;
         }

@@ -44,10 +44,10 @@ impl NoSpace {
         if stored.saturating_add(needed) > limit {
             return Err(Self::Full { stored, needed, limit });
         }
-        if context.pace.disk_full && needed > 0 {
+        if context.common.occupancy.disk_full && needed > 0 {
             return Err(Self::DiskFull);
         }
-        let is_counting = !context.pace.uncounted.is_empty() || context.pace.is_counting_elsewhere;
+        let is_counting = !context.common.occupancy.uncounted.is_empty() || context.common.occupancy.is_counting_elsewhere;
         if is_counting && limit < Limits::default().stored_bytes.get() {
             return Err(Self::Counting);
         }
@@ -61,8 +61,8 @@ impl NoSpace {
         storage: StorageType,
         staged: u64,
     ) -> Result<(), Self> {
-        let Some(server) = &context.pace.options.server else { return Ok(()) };
-        let [memory, files] = context.pace.stored_on_node();
+        let Some(server) = &context.common.options.server else { return Ok(()) };
+        let [memory, files] = context.common.occupancy.stored_on_node();
         let (stored, setting, limit) = match storage {
             StorageType::Memory => (memory, "max_memory_store", server.memory.get()),
             StorageType::File => (files, "max_file_store", server.disk.get()),
@@ -76,7 +76,7 @@ impl NoSpace {
 
     /// Checks that the memory budget has room for the messages that a catchup fetches.
     pub(super) fn check_budget(context: &Context<'_>, contents: &Contents) -> Result<(), Self> {
-        let allowed = &context.pace.allowed;
+        let allowed = &context.common.allowed;
         let is_limited = contents.retention.storage == StorageType::Memory && !contents.is_reserved;
         match allowed.messages.filter(|_| allowed.is_exhausted && is_limited) {
             Some(Share { used, .. }) => Err(Self::OverBudget { stored: used }),

@@ -15,7 +15,7 @@ use crate::event::StoredMessage;
 use crate::ids::{GroupId, LoadId, PeerId, Sequence};
 use crate::limits::{Limits, Timers};
 use crate::outbox::Outbox;
-use crate::pace::Pace;
+use crate::common::Common;
 use crate::random::Random;
 use crate::subject::Subject;
 use crate::time::Time;
@@ -44,7 +44,7 @@ pub(super) fn with_replica(messages: u64, test: impl FnOnce(&mut Turn<'_, '_>)) 
         random: &mut Random::new(1),
         out: &mut Outbox::new(),
         budget: &mut Budget::new(u64::MAX, u64::MAX),
-        pace: &mut Pace::new(crate::Options::default(), crate::DiskFeatures::NONE),
+        common: &mut Common::new(crate::options::Options::default(), crate::options::DiskFeatures::NONE),
         batches: &OpenBatches::default(),
         stored: Stored::default(),
     };

@@ -68,7 +68,7 @@ impl Contents {
     pub(super) fn review_window(&mut self, context: &mut Context<'_>) {
         let now = context.wall_time().as_timestamp();
         self.dedupe.expire(now);
-        self.dedupe.may_grow = context.pace.allowed.admits(Part::Ids);
+        self.dedupe.may_grow = context.common.allowed.admits(Part::Ids);
         self.window.short_until.take_if(|until| *until <= now);
         if let Some(timestamp) = self.dedupe.dropped.take() {
             self.shorten_window(context, timestamp, NO_ROOM);
@@ -113,7 +113,7 @@ impl Contents {
             return;
         }
         let max_bytes = limits.snapshot.min(limits.peer_message).get() / 2;
-        let max_bytes = max_bytes.min(context.pace.allowed.snapshot_ids.unwrap_or(u64::MAX));
+        let max_bytes = max_bytes.min(context.common.allowed.snapshot_ids.unwrap_or(u64::MAX));
         let skipped = count.saturating_sub((max_bytes / ID_BYTES) as usize);
         let omitted = self.dedupe.current(now).take(skipped).fold(
             self.window.omitted.as_deref().copied(),

@@ -9,7 +9,7 @@ use jetwake::context::Context;
 use jetwake::ids::{GroupId, GroupName, Index, PeerId, Term};
 use jetwake::limits::{Limits, Timers};
 use jetwake::outbox::Outbox;
-use jetwake::pace::Pace;
+use jetwake::common::Common;
 use jetwake::random::Random;
 use jetwake::stream::{Notice, OpenBatches, Stream};
 use jetwake::subject::{Kind, Subject};
@@ -50,7 +50,7 @@ pub(crate) struct Replica<D> {
     pub(crate) random: Random,
     pub(crate) out: Outbox,
     pub(crate) budget: Budget,
-    pub(crate) pace: Pace,
+    pub(crate) common: Common,
     batches: OpenBatches,
 
     pub(crate) notices: Vec<Notice>,
@@ -80,7 +80,7 @@ impl<D: Driver> Replica<D> {
     /// Creates a replica whose stream is not open yet.
     pub(crate) fn closed(me: PeerId, config: StreamConfig, limits: Limits, driver: D) -> Self {
         let (timers, batches, notices) = Default::default();
-        let mut pace = Pace::new(jetwake::Options::default(), jetwake::DiskFeatures::NONE);
+        let mut common = Common::new(jetwake::Options::default(), jetwake::DiskFeatures::NONE);
         let (now, mut random, mut out) =
             (Time::from_nanos(1_000_000_000_000), Random::new(5), Outbox::new());
         let mut budget = Budget::new(64 << 20, 64 << 20);
@@ -91,7 +91,7 @@ impl<D: Driver> Replica<D> {
             random: &mut random,
             out: &mut out,
             budget: &mut budget,
-            pace: &mut pace,
+            common: &mut common,
             batches: &batches,
             stored: Stored::default(),
         };
@@ -105,7 +105,7 @@ impl<D: Driver> Replica<D> {
             random,
             out,
             budget,
-            pace,
+            common,
             batches,
             notices,
             driver,
@@ -122,7 +122,7 @@ impl<D: Driver> Replica<D> {
             random: &mut self.random,
             out: &mut self.out,
             budget: &mut self.budget,
-            pace: &mut self.pace,
+            common: &mut self.common,
             batches: &self.batches,
             stored: Stored { node: bytes, account: bytes },
         };

@@ -27,7 +27,7 @@ impl Declaration {
     /// Follows the server's state, and returns whether the declaration ends now.
     pub(super) fn expires(&mut self, groups: &Groups) -> bool {
         let was_open = self.is_open();
-        let is_informed = groups.meta.is_none() || groups.pace.cluster.knows_assignments;
+        let is_informed = groups.meta.is_none() || groups.common.cluster.knows_assignments;
         *self = match *self {
             Self::None => Self::None,
             _ if !is_informed => Self::Waiting,

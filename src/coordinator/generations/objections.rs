@@ -17,9 +17,9 @@ impl Objections {
     /// Begins to wait for the peers that have known this server.
     pub(super) fn await_from(host: &mut MetaHost, peers: impl Iterator<Item = PeerId>) -> Self {
         let groups = &mut host.groups;
-        groups.pace.cluster.unheard = peers.collect();
+        groups.common.cluster.unheard = peers.collect();
         let until = groups.now + groups.config.timers.heartbeat * PATIENCE;
-        Self { until: (!groups.pace.cluster.unheard.is_empty()).then_some(until) }
+        Self { until: (!groups.common.cluster.unheard.is_empty()).then_some(until) }
     }
 
     pub(super) const fn deadline(&self) -> Option<Time> {
@@ -28,7 +28,7 @@ impl Objections {
 
     /// Stops waiting for a peer that has compared its history, or is not running.
     pub(super) fn excuse(&mut self, host: &mut MetaHost, peer: PeerId) {
-        let unheard = &mut host.groups.pace.cluster.unheard;
+        let unheard = &mut host.groups.common.cluster.unheard;
         host.is_view_stale |= unheard.contains(&peer);
         unheard.retain(|other| *other != peer);
         self.until.take_if(|_| unheard.is_empty());
@@ -36,7 +36,7 @@ impl Objections {
 
     pub(super) fn tick(&mut self, host: &mut MetaHost) {
         if self.until.take_if(|until| *until <= host.groups.now).is_some() {
-            host.groups.pace.cluster.unheard.clear();
+            host.groups.common.cluster.unheard.clear();
             host.is_view_stale = true;
         }
     }

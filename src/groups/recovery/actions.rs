@@ -26,7 +26,7 @@ use crate::wire::{DeleteRange, StorageType};
 pub(in crate::groups) fn review_company(group: &mut Group, context: &mut Context<'_>) {
     let (member, around) = lend(group);
     member.review_company(context, &around);
-    let facts = facts(group, &context.pace.cluster);
+    let facts = facts(group, &context.common.cluster);
     let (has_only_copy, survives) = (facts.has_only_copy(), facts.disk.is_survivor);
     let Group { member, machine: StateMachine::Stream(stream), .. } = group else { return };
     stream.sole = Some(has_only_copy);
@@ -39,7 +39,7 @@ pub(in crate::groups) fn review_company(group: &mut Group, context: &mut Context
 /// Responds to the next rollback. Returns whether the group must settle again.
 #[inline(always)]
 pub(in crate::groups) fn review_rollback(group: &mut Group, context: &mut Context<'_>) -> bool {
-    group.member.next_rollback(&context.pace.cluster).is_some() && {
+    group.member.next_rollback(&context.common.cluster).is_some() && {
         let (member, around) = lend(group);
         member.review_rollback(context, &around)
     }
@@ -90,7 +90,7 @@ pub(in crate::groups) fn revive(groups: &mut Groups, id: GroupId) {
     });
     let Some((member, around)) = groups.slots.get_mut(id).map(lend) else { return };
     let time = (groups.now, &groups.config.timers);
-    match member.revive(&mut groups.out, &around, &groups.pace.cluster, time) {
+    match member.revive(&mut groups.out, &around, &groups.common.cluster, time) {
         Some(Action::Reopen) => Superseded::reopen(groups, id),
         Some(Action::SetAside(incarnation)) => Superseded::set_aside(groups, id, incarnation, None),
         _ => {}
@@ -133,7 +133,7 @@ fn donors(census: &Census) -> Vec<Donor> {
 
 /// Has a stream read its store, and fetch or give up what it cannot read.
 fn salvage_messages(group: &mut Group, context: &mut Context<'_>) -> bool {
-    let may_ask = knows_donors(&facts(group, &context.pace.cluster));
+    let may_ask = knows_donors(&facts(group, &context.common.cluster));
     let Group { member, machine: StateMachine::Stream(stream), .. } = group else {
         return false;
     };

@@ -46,7 +46,7 @@ impl Copies {
     pub(in crate::groups) fn refresh(groups: &mut Groups) {
         if groups.copies.is_listing {
             groups.copies.is_stale = true;
-        } else if groups.pace.cluster.keeps_generations {
+        } else if groups.common.cluster.keeps_generations {
             groups.copies.is_listing = true;
             groups.out.push(Command::ListCopies);
         }
@@ -67,7 +67,7 @@ impl Copies {
         // An operator repeats the request, and then sees what was opened or erased meanwhile.
         Self::refresh(groups);
         let is_certain =
-            |it: &&AsideCopy| !it.is_unassigned() || groups.pace.cluster.knows_assignments;
+            |it: &&AsideCopy| !it.is_unassigned() || groups.common.cluster.knows_assignments;
         let listed = |it: &AsideCopy| ListedCopy {
             server: groups.config.name.clone(),
             name: it.name.clone(),

@@ -105,7 +105,7 @@ pub(super) fn vacancy(groups: &Groups, group: &Group, disk: &Opened) -> Vacancy 
     // A meta leader set the time of creation, so compare it by the known clock that is furthest ahead.
     // A time in the future shows a wrong clock, and the group then counts as older than this run.
     let by_peers =
-        |time| Some((groups.pace.wall.at(time) + groups.pace.cluster.clock_lag).as_timestamp());
+        |time| Some((groups.common.wall.at(time) + groups.common.cluster.clock_lag).as_timestamp());
     let this_run = groups.started.and_then(by_peers)..=by_peers(groups.now + CLOCK_TOLERANCE);
     let meta = groups.view.meta.as_ref();
     Vacancy {
@@ -114,7 +114,7 @@ pub(super) fn vacancy(groups: &Groups, group: &Group, disk: &Opened) -> Vacancy 
         is_of_this_run: this_run.contains(&group.info.created())
             && !groups.superseded.has_replaced_meta,
         is_of_this_disk: groups
-            .pace
+            .common
             .cluster
             .disk_since
             .is_some_and(|it| by_peers(it) <= group.info.created()),

@@ -55,7 +55,7 @@ pub(crate) fn assigned_name(key: &StreamKey, consumer: Option<&str>) -> String {
 
 /// Describes a stuck group, of which this server has the best replica.
 pub(super) fn entry(groups: &Groups, group: &Group, census: &Census, name: String) -> StuckGroup {
-    let facts = super::facts(group, &groups.pace.cluster);
+    let facts = super::facts(group, &groups.common.cluster);
     let view = facts.view_of_members(&census.replicas);
     let state = |peer| census.replicas.get(peer).cloned().unwrap_or_default();
     let (own, servers) = (state(&groups.me), view.electorate());

@@ -54,7 +54,7 @@ pub(super) fn tell_readers(group: &mut Group) {
 /// Wakes the groups that have waited until this server knows its assignments.
 pub(super) fn assignments_known(groups: &mut Groups) {
     let has_waited = |group: &Group| {
-        let facts = facts(group, &groups.pace.cluster);
+        let facts = facts(group, &groups.common.cluster);
         group.wanted.is_some() && (!group.member.raft.is_intact() || facts.disk.owes_review)
             || facts.is_overtaken()
     };
@@ -100,7 +100,7 @@ pub(crate) fn is_needed(groups: &Groups) -> bool {
     shared_in_memory(groups).any(|group| {
         let wanted = group.wanted.iter().flat_map(|wanted| &wanted.members);
         wanted
-            .filter(|peer| **peer != groups.me && groups.pace.fitness.is_responsive(**peer))
+            .filter(|peer| **peer != groups.me && groups.common.fitness.is_responsive(**peer))
             .any(|peer| group.member.may_be_needed_by(peer, groups.now))
     })
 }
@@ -168,7 +168,7 @@ fn answer_poll(groups: &mut Groups, sender: PeerId, poll: Poll) {
         }
     }
     let awaits_meta =
-        poll.assigned && groups.meta.is_some() && !groups.pace.cluster.knows_assignments;
+        poll.assigned && groups.meta.is_some() && !groups.common.cluster.knows_assignments;
     let replica = match named(groups, &poll.group) {
         Some(group) if !(awaits_meta && group.member.raft.is_opening()) => group
             .member
@@ -179,7 +179,7 @@ fn answer_poll(groups: &mut Groups, sender: PeerId, poll: Poll) {
     if let Some(id) = find(groups, &poll.group) {
         groups.with(id, |group, context| {
             let is_removed =
-                group.meta().is_some() && context.pace.cluster.removed.contains(&sender);
+                group.meta().is_some() && context.common.cluster.removed.contains(&sender);
             if poll.rejoins_with(&replica) && group.wanted.is_none() && !is_removed {
                 readmit(group, context, sender);
             }
@@ -219,7 +219,7 @@ fn readmit(group: &mut Group, context: &mut Context<'_>, peer: PeerId) {
 fn take_response(groups: &mut Groups, id: GroupId, response: Response) {
     let Some((member, around)) = groups.slots.get_mut(id).map(lend) else { return };
     let time = (groups.now, &groups.config.timers);
-    match member.take_response(&around, &groups.pace.cluster, time, response) {
+    match member.take_response(&around, &groups.common.cluster, time, response) {
         None => {}
         Some(Reaction::Contest(peer, term)) => member.contest(&mut groups.out, peer, term),
         Some(Reaction::SetAside(incarnation)) => {

@@ -12,7 +12,7 @@ use crate::recovery::rollback::taints_unassigned;
 /// Responds for the replicas that the meta group does not assign here. A later assignment would
 /// otherwise open one of another history as intact.
 pub(crate) fn review_unassigned(group: &mut Group, context: &mut Context<'_>) {
-    let is_needed = context.pace.cluster.rollbacks.iter().any(taints_unassigned);
+    let is_needed = context.common.cluster.rollbacks.iter().any(taints_unassigned);
     let Some(meta) = group.meta().filter(|_| is_needed) else { return };
     let groups = meta.assignments().streams().flat_map(|(_, stream)| {
         stream.consumers().map(|it| &it.assignment.group).chain([&stream.assignment.group])
@@ -29,7 +29,7 @@ pub(crate) fn review_unassigned(group: &mut Group, context: &mut Context<'_>) {
 
 /// The number of the last rollback, if all replicas have stored their response to it; otherwise zero.
 pub(crate) fn reviewed_through(groups: &Groups) -> u64 {
-    let cluster = &groups.pace.cluster;
+    let cluster = &groups.common.cluster;
     let last = cluster.last_rollback();
     let is_done = |group: &Group| group.member.has_reviewed(last);
     // Until then, the disk may have replicas that are not open.

@@ -166,12 +166,12 @@ impl Superseded {
             ..Opening::default()
         };
         let takes_census =
-            groups.pace.disk.sets_aside && group.member.raft.has_only_jetwake_members();
+            groups.common.disk.sets_aside && group.member.raft.has_only_jetwake_members();
         group.member.set_policy(Policy { takes_census, in_memory: group.in_memory });
         groups.copies.offer_to(group);
 
         let Some(group) = groups.slots.get(id) else { return };
-        let (cluster, vacancy) = (&groups.pace.cluster, vacancy(groups, group, &disk));
+        let (cluster, vacancy) = (&groups.common.cluster, vacancy(groups, group, &disk));
         opening.may_be_lost = match group.wanted {
             Some(_) => has_lost_replica(&facts(group, cluster), vacancy),
             None => cluster.was_rolled_back,

@@ -5,7 +5,7 @@
 
 use super::{AccountNumber, Stored, replace_part};
 use crate::limits::Limits;
-use crate::pace::Pace;
+use crate::common::Common;
 use crate::sorted::SortedMap;
 
 /// A limit is near if it leaves less room than this.
@@ -32,11 +32,11 @@ impl Arrivals {
 
 /// Whether one of the node's limits is near for an account's streams in memory, and for those in files.
 #[inline]
-pub(crate) fn near_limits(stored: Stored, limits: &Limits, pace: &Pace) -> [bool; 2] {
+pub(crate) fn near_limits(stored: Stored, limits: &Limits, common: &Common) -> [bool; 2] {
     let is_near = |bytes: u64, limit: u64| limit.saturating_sub(bytes) < MARGIN;
     let for_both = is_near(stored.node, limits.stored_bytes.get())
         || is_near(stored.account, limits.account_bytes.get());
-    let server = pace.options.server.as_ref();
+    let server = common.options.server.as_ref();
     let offered = server.map_or([u64::MAX; 2], |it| [it.memory.get(), it.disk.get()]);
-    [0, 1].map(|at| for_both || is_near(pace.stored_on_node()[at], offered[at]))
+    [0, 1].map(|at| for_both || is_near(common.occupancy.stored_on_node()[at], offered[at]))
 }

@@ -96,7 +96,7 @@ pub(crate) fn hand_over_group(group: &mut Group, context: &mut Context<'_>, to: 
     if group.succession.is_none()
         && group.has(to)
         && group.member.raft.keeps_up(context, to)
-        && context.pace.fitness.is_responsive(to)
+        && context.common.fitness.is_responsive(to)
     {
         Succession::begin(group, context, Goal::Transfer(to));
         context.out.report(group.id, Report::ClientsUnreachable { to });
@@ -154,7 +154,7 @@ pub(super) fn serve_step_down(
     if !others.is_empty() {
         let to = placement.map(|placement| successor(groups, &others, &placement)).transpose()?;
         // A server that is less fit would hand the group back.
-        let fitness = &groups.pace.fitness;
+        let fitness = &groups.common.fitness;
         let wanted = others.iter().filter(|peer| to.is_none_or(|to| to == **peer));
         let best = wanted.map(|peer| fitness.of(*peer)).min().flatten();
         if let Some(why) = best.filter(|why| best > fitness.own.unfit && *why < Unfit::Silent) {
@@ -199,7 +199,7 @@ fn successor(
         }
         None => tags.is_empty() && (cluster.is_empty() || *cluster == groups.cluster),
     };
-    let fittest = others.iter().filter(fits).min_by_key(|peer| groups.pace.fitness.of(**peer));
+    let fittest = others.iter().filter(fits).min_by_key(|peer| groups.common.fitness.of(**peer));
     fittest.copied().ok_or_else(|| no_peer("no replacement peer connected".into()))
 }
 

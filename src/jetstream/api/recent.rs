@@ -61,7 +61,7 @@ impl RecentCreations {
     /// Takes the creations of watches, once their leader has lost its connection and its place.
     pub(super) fn take_missed(&mut self, groups: &Groups) -> Vec<(Time, ClientMessage)> {
         let is_gone = |leader: PeerId| {
-            meta_leader(groups) != Some(leader) && groups.pace.fitness.is_disconnected(leader)
+            meta_leader(groups) != Some(leader) && groups.common.fitness.is_disconnected(leader)
         };
         if !self.leader.is_some_and(is_gone) {
             return Vec::new();

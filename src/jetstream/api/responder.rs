@@ -268,7 +268,7 @@ fn follower_responder(
     if let Some(leader) = own.leader.filter(|leader| *leader != groups.me) {
         // An election is about to begin. The clients of a killed server send their requests just now.
         let due = arrived + LEADER_WAIT;
-        let is_doubtful = groups.pace.fitness.is_disconnected(leader) && due > groups.now;
+        let is_doubtful = groups.common.fitness.is_disconnected(leader) && due > groups.now;
         return if is_doubtful { Responder::Unknown { due } } else { Responder::Other };
     }
     let give_up = arrived + MAX_WAIT;
@@ -334,7 +334,7 @@ fn outside_responder(
     };
     // A server without a working disk acknowledges no meta record, but still serves from memory.
     let lacks_disk = |it: &PeerId| {
-        matches!(groups.pace.fitness.of(*it), Some(Unfit::HungDisk | Unfit::FailedDisk))
+        matches!(groups.common.fitness.of(*it), Some(Unfit::HungDisk | Unfit::FailedDisk))
     };
     match offline {
         _ if meta.leading.is_none() => Responder::Other,

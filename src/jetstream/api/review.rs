@@ -154,7 +154,7 @@ fn review_stream(
         Health::Applying { .. } | Health::NoSpace(_) => last.direct_gets,
         _ => last.direct_gets && group.member.raft.expects_successor && group.has(groups.me),
     };
-    let fitness = &groups.pace.fitness;
+    let fitness = &groups.common.fitness;
     let current = || {
         !(fitness.avoids_reads() && fitness.yields_to_any(group.member.raft.others())) && current()
     };

@@ -79,7 +79,7 @@ pub(super) fn awaits_stream(
     let of_consumer = groups.assigned.consumer_of(id).map(|(key, _)| groups.assigned_stream(key));
     let group = groups.group_at(of_consumer.unwrap_or(Some(id))?)?;
     let (stream, since) = (group.stream()?, arrived.unwrap_or(groups.now));
-    let (until, wall) = (since + MAX_WAIT, groups.pace.wall.at(since));
+    let (until, wall) = (since + MAX_WAIT, groups.common.wall.at(since));
     let is_removing = stream.leadership().is_some_and(|it| it.is_removing());
     let expiring =
         if is_removing { stream.expiring(wall) } else { stream.expiring(wall).overdue() };

@@ -238,7 +238,7 @@ impl Restore {
             link.advise_of_action(groups, &asset, "CREATED", "create");
         }
         let [start, end] =
-            [self.started, groups.now].map(|at| GoTime::from_time(groups.pace.wall.at(at)));
+            [self.started, groups.now].map(|at| GoTime::from_time(groups.common.wall.at(at)));
         let fields =
             json!({ "stream": self.stream, "start": start, "end": end, "bytes": self.bytes });
         advise(groups, link, &self.stream, "restore_complete", fields);
@@ -391,7 +391,7 @@ impl Restore {
         if stored.account.saturating_add(needed) > limits.account_bytes.get() {
             Err(ApiError::ACCOUNT_RESOURCES_EXCEEDED)
         } else if stored.node.saturating_add(needed) <= limits.stored_bytes.get()
-            && (in_memory || !groups.pace.disk_full)
+            && (in_memory || !groups.common.occupancy.disk_full)
         {
             Ok(())
         } else if in_memory {

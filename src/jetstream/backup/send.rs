@@ -153,7 +153,7 @@ impl Backup {
         let _ =
             groups.out.publish_to_clients(ClientMessage { subject, header, ..Default::default() });
         let [start, end] =
-            [self.started, groups.now].map(|at| GoTime::from_time(groups.pace.wall.at(at)));
+            [self.started, groups.now].map(|at| GoTime::from_time(groups.common.wall.at(at)));
         let mut fields = json!({ "stream": self.stream, "start": start, "end": end });
         if let Some(error) = error {
             fields["error"] = error.into();

@@ -330,7 +330,7 @@ impl Dispatcher {
     /// Frees the queues that have drained. A consumer that has more to send keeps them for a moment,
     /// unless memory is scarce.
     fn release_queues(&mut self, turn: &Turn<'_>, stop: Stop) {
-        let (now, supply) = (turn.context.now, Supply::of(turn.context.pace, turn.context.out));
+        let (now, supply) = (turn.context.now, Supply::of(turn.context.common, turn.context.out));
         if self.demand() == 0
             && let Some(reader) = &mut self.reader
             && !turn.shared.reads.lets_keep(supply, reader.next_size())
@@ -482,7 +482,7 @@ impl Dispatcher {
             return Stop::NoDemand;
         }
         if let Some(until) = turn.consumer.paused_until(turn.context.wall_time()) {
-            return Stop::Paused(turn.context.pace.wall.reaches(until.as_timestamp()));
+            return Stop::Paused(turn.context.common.wall.reaches(until.as_timestamp()));
         }
         let before = self.delivered;
         let stop = loop {
@@ -592,7 +592,7 @@ impl Dispatcher {
                 return Err(Stop::Unacknowledged);
             }
             None if unacknowledged >= MIN_PENDING
-                && !turn.context.pace.allowed.admits(Part::PendingAcks) =>
+                && !turn.context.common.allowed.admits(Part::PendingAcks) =>
             {
                 return Err(Stop::Unacknowledged);
             }
@@ -607,7 +607,7 @@ impl Dispatcher {
         if let Some(keys) = self.acks.keys.as_mut().filter(|_| undelivered > 0) {
             // While memory is short, the due message that it holds may leave no room to read a new one.
             let is_scarce =
-                turn.shared.reads.is_scarce(Supply::of(turn.context.pace, turn.context.out));
+                turn.shared.reads.is_scarce(Supply::of(turn.context.common, turn.context.out));
             let can_have_new = !is_scarce || reader.peek(index, &self.acks.due, false).is_some();
             again &= !(can_have_new && keys.is_turn_of_new(turn));
             if !again && let Some(last) = keys.defer_unread(turn, reader, index)? {
@@ -667,7 +667,7 @@ impl Dispatcher {
         }
         let not_before = self.pacing.not_before(message);
         if not_before > now {
-            let supply = Supply::of(turn.context.pace, turn.context.out);
+            let supply = Supply::of(turn.context.common, turn.context.out);
             if !turn.shared.reads.lets_keep(supply, message.payload.len() as u64) {
                 reader.postpone(not_before);
             }
@@ -779,7 +779,7 @@ impl Dispatcher {
                 json!({ "paused": false, "pause_until": turn.consumer.config().pause_until });
             turn.advise(Advisory::Pause, fields);
         }
-        until.map(|until| turn.context.pace.wall.reaches(until.as_timestamp()))
+        until.map(|until| turn.context.common.wall.reaches(until.as_timestamp()))
     }
 
     /// Steps down if the stream's replica has not been current for long. Returns the time of the next

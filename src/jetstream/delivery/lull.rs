@@ -47,7 +47,7 @@ impl Lull {
         let may_wait = is_idle
             && !is_awaited
             && keeps_messages
-            && turn.context.pace.defers_commits
+            && turn.context.common.defers_commits
             && (1..=MAX_BYTES).contains(&turn.raft.queued_bytes())
             && awaited.all(|step| step <= self.sent);
         if may_wait && !self.is_on {

@@ -255,7 +255,7 @@ impl Delivery {
 
     /// Lets the next consumer read a large message, if the clients' output has room again.
     pub(super) fn use_new_room(&mut self, groups: &Groups) {
-        self.due.extend(self.shared.reads.call_next(Supply::of(&groups.pace, &groups.out)));
+        self.due.extend(self.shared.reads.call_next(Supply::of(&groups.common, &groups.out)));
     }
 
     /// Ends the pull requests of the consumers that no other node can take over.
@@ -374,7 +374,7 @@ impl Delivery {
             await_commits(groups, stream);
         }
         let tasks = self.take_turn(groups, link, id, &mut Dispatcher::run);
-        self.due.extend(self.shared.reads.pass_turn(Supply::of(&groups.pace, &groups.out), id));
+        self.due.extend(self.shared.reads.pass_turn(Supply::of(&groups.common, &groups.out), id));
         tasks.unwrap_or_default()
     }
 
@@ -499,7 +499,7 @@ impl Delivery {
         self.timers.set(id, None);
         self.stalled.remove(&id);
         self.shared.reads.remove(id, dispatcher.bytes());
-        self.due.extend(self.shared.reads.pass_turn(Supply::of(&groups.pace, &groups.out), id));
+        self.due.extend(self.shared.reads.pass_turn(Supply::of(&groups.common, &groups.out), id));
         groups.out.set_client_subscriptions(Route::Consumer(id), Vec::new());
         if dispatcher.push.is_some() {
             return;

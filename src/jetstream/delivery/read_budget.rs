@@ -11,7 +11,7 @@ use alloc::collections::VecDeque;
 use crate::ids::GroupId;
 use crate::internal::allowances::Allowances;
 use crate::internal::outbox::Outbox;
-use crate::internal::pace::Pace;
+use crate::internal::common::Common;
 
 /// The bytes from which memory is scarce without a budget.
 const UNBUDGETED: u64 = 64 << 20;
@@ -26,9 +26,9 @@ pub(super) struct Supply {
 }
 
 impl Supply {
-    pub(super) fn of(pace: &Pace, out: &Outbox) -> Self {
+    pub(super) fn of(common: &Common, out: &Outbox) -> Self {
         let (has_room, is_rationed) = (out.clients.has_room(), out.clients.credits.is_some());
-        Self { allowed: pace.allowed, has_room, is_rationed }
+        Self { allowed: common.allowed, has_room, is_rationed }
     }
 }
 

@@ -270,7 +270,7 @@ impl Reader {
             return Ok(());
         }
         let count = demand.saturating_mul(2).clamp(MIN_READ, MAX_READ);
-        let supply = Supply::of(turn.context.pace, turn.context.out);
+        let supply = Supply::of(turn.context.common, turn.context.out);
         let scarce = turn.shared.reads.is_scarce(supply);
         let redeliveries = due.len() > 0 && self.again.is_empty();
         let wants_more =
@@ -296,7 +296,7 @@ impl Reader {
         let size = u64::from(size);
         let out = &mut *turn.context.out;
         let needs_credit =
-            out.clients.credits.is_some() && turn.context.pace.allowed.is_large(size);
+            out.clients.credits.is_some() && turn.context.common.allowed.is_large(size);
         let creditor = inbox.filter(|_| needs_credit && is_needed);
         self.awaits_credit = creditor.is_some_and(|inbox| !out.may_send_large(inbox, size));
         if self.awaits_credit || !turn.shared.reads.admit(supply, turn.id, size, is_needed) {

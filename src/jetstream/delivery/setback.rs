@@ -28,7 +28,7 @@ pub(super) struct Setback {
 impl Setback {
     /// Notes a step of the clock. Call it before a time is recorded or compared.
     pub(super) fn follow(&mut self, turn: &Turn<'_>) {
-        let behind = turn.context.pace.wall.behind;
+        let behind = turn.context.common.wall.behind;
         let now = turn.timestamp();
         let nanos = |duration: Duration| i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX);
         let back = match self.behind.replace(behind) {

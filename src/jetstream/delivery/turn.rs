@@ -119,7 +119,7 @@ impl<'a> Turn<'a> {
 
     /// Runs one step of a search in the stream.
     pub(super) fn search<T>(&mut self, search: impl FnOnce(&mut Allowance) -> T) -> T {
-        self.context.pace.work.search(self.context.now, search)
+        self.context.common.work.search(self.context.now, search)
     }
 
     /// Whether a step can be proposed.

@@ -457,7 +457,7 @@ impl Gets {
 
     /// Starts the reads that the budget and the connection allow.
     pub(super) fn start_reads(&mut self, groups: &mut Groups, link: &mut Link) {
-        let allowed = groups.pace.allowed;
+        let allowed = groups.common.allowed;
         let max_reading = allowed.reads.map_or(MAX_READING, Share::left);
         let max_reading = max_reading.min(groups.out.clients.room.unwrap_or(u64::MAX));
         while !link.congested
@@ -483,7 +483,7 @@ impl Gets {
                 Some(StateMachine::Stream(stream)) if stream.is_current() && !awaits => {
                     let index = stream.index();
                     let size = |at: &Sequence| index.max_size_of(*at).map_or(0, u64::from);
-                    let selected = groups.pace.work.search(groups.now, |it| get.select(index, it));
+                    let selected = groups.common.work.search(groups.now, |it| get.select(index, it));
                     selected.map(|sequences| {
                         let first = sequences.first().map_or(0, size);
                         let bytes = sequences.iter().map(size).sum::<u64>().min(READ_BYTES);

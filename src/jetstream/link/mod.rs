@@ -175,7 +175,7 @@ impl Link {
 
     /// Starts to serve clients if the options ask for it. Returns whether this call did so.
     pub(super) fn start(&mut self, groups: &mut Groups) -> bool {
-        let options = groups.pace.options.clients.clone();
+        let options = groups.common.options.clients.clone();
         let Some(mut options) = options.filter(|_| !groups.out.clients.enabled) else {
             return false;
         };

@@ -257,7 +257,7 @@ impl Retention {
         retained.find_letters(groups);
         let (mut next, mut decide_at, now) = (Next::Wait, None, groups.now);
         groups.slots.with_consumers(id, |group, consumers| {
-            retained.review_rescue(group, &groups.pace.cluster, &mut groups.out);
+            retained.review_rescue(group, &groups.common.cluster, &mut groups.out);
             let StateMachine::Stream(stream) = &mut group.machine else { return };
             if retained.is_work_queue {
                 let replicas = retained.by_replica.keys().copied();
@@ -269,7 +269,7 @@ impl Retention {
                 holds,
                 limits: &groups.config.limits,
                 now,
-                step: groups.pace.work.step(),
+                step: groups.common.work.step(),
                 unclaimed_through: config.unclaimed_through(),
                 is_limited: config.max_msgs.max(config.max_bytes).max(config.max_msgs_per_subject)
                     > 0,

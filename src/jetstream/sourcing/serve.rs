@@ -219,7 +219,7 @@ impl Sourcing {
         let stream = groups.slots.get(id).and_then(Group::stream);
         let found = stream.filter(|_| matches!(session.state, State::Waiting(_))).map(|stream| {
             let (index, cursor) = (stream.index(), &mut session.cursor);
-            groups.pace.work.search(now, |allowance| {
+            groups.common.work.search(now, |allowance| {
                 if let Some(time) = session.start_time {
                     let from = index.first_at_or_after_time(time)?.max(cursor.position());
                     *cursor = Cursor::new(Filters::new(&session.request.filters), from);

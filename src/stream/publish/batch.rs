@@ -267,7 +267,7 @@ impl Batches {
 /// Whether a batch must give way instead of growing, because the node's open batches exceed their part of
 /// its memory. A small batch never does, nor one that has `held` more than all others together.
 fn crowds_out_others(context: &Context<'_>, held: u64, added: u64) -> bool {
-    let Some(Share { used, max }) = context.pace.allowed.batches else { return false };
+    let Some(Share { used, max }) = context.common.allowed.batches else { return false };
     let is_small = (held + added).saturating_mul(context.limits.node_batches as u64) <= max;
     used > max && !is_small && held <= used / 2
 }
@@ -353,7 +353,7 @@ impl Publisher<'_> {
                 }
                 Err(refusal) => return Err(refusal),
             };
-            if !context.pace.has_ample_room {
+            if !context.common.arriving.has_ample_room {
                 let rollup = header::field(&checked.header, header::ROLLUP).is_some();
                 evictions.note(&self.checks(), (&checked.stored, rollup), &mut checked.flight);
             }

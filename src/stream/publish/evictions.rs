@@ -58,7 +58,7 @@ impl Checks<'_> {
         (subject, rollup): (&[u8], bool),
         flight: &mut Flight,
     ) {
-        if !context.pace.has_ample_room {
+        if !context.common.arriving.has_ample_room {
             let of_subject = self.evicted_in_subject((subject, rollup), flight);
             let evicted = of_subject.or_else(|| self.evicted_by_count());
             flight.evicts = evicted.and_then(|bytes| bytes.try_into().ok()).unwrap_or(0);

@@ -24,7 +24,7 @@ impl Checks<'_> {
         subject: &[u8],
         length: u64,
     ) -> Result<(), ApiError> {
-        let (allowed, size) = (&context.pace.allowed, subject.len() as u64 + length + FRAMING);
+        let (allowed, size) = (&context.common.allowed, subject.len() as u64 + length + FRAMING);
         // As at the other storage limits, the last message may cross this one.
         let part = if !self.has_room_for(context, (0, 1)) {
             Part::Messages
@@ -69,7 +69,7 @@ impl Checks<'_> {
             return Ok(());
         }
         checked?;
-        let adds_timer = !context.pace.allowed.admits(Part::Schedules)
+        let adds_timer = !context.common.allowed.admits(Part::Schedules)
             && (has(header::SCHEDULE) && self.contents.index.last_of(subject).is_none()
                 || has(header::TTL) && self.evicted(subject, length).is_none());
         if adds_timer && !self.replaced.on_node {
@@ -97,7 +97,7 @@ impl Checks<'_> {
             return true;
         }
         let needed = self.in_flight() + bytes + messages * MESSAGE_OVERHEAD;
-        let allowed = &context.pace.allowed;
+        let allowed = &context.common.allowed;
         !self.contents.quorum_lacks_room
             && allowed.messages.is_none_or(|share| needed <= share.left())
     }

@@ -99,7 +99,7 @@ enum Awaited {
 /// Whether the node is full once a stream has grown by `own` bytes. The last message may cross its limits.
 #[inline]
 fn fills_node(context: &Context<'_>, storage: StorageType, own: u64) -> bool {
-    let [memory, files] = context.pace.arriving;
+    let [memory, files] = context.common.arriving.bytes;
     let of_type = own + if storage == StorageType::File { files } else { memory };
     NoSpace::check_capacity(context, storage, of_type).is_err()
         || context.stored.node.saturating_add(own + memory + files)
@@ -158,7 +158,7 @@ impl Checks<'_> {
         let growth = |added: u64, evicted| {
             within_max_bytes(self.config, self.contents, added.saturating_sub(evicted))
         };
-        let lacks_disk = self.contents.quorum_lacks_room || context.pace.disk_full;
+        let lacks_disk = self.contents.quorum_lacks_room || context.common.occupancy.disk_full;
         if lacks_disk && self.config.storage == StorageType::File
             || !self.replaced.on_node
                 && fills_node(context, self.config.storage, growth(added, evicted))
@@ -188,13 +188,13 @@ impl Publisher<'_> {
     #[inline]
     pub(super) fn must_hold(&self, context: &Context<'_>, needs: (u64, u64)) -> bool {
         !self.leadership.held.queue.is_empty()
-            || !context.pace.has_ample_room && self.awaited(context, needs).is_some()
+            || !context.common.arriving.has_ample_room && self.awaited(context, needs).is_some()
     }
 
     /// Whether a copy must wait until those in flight are applied.
     #[inline]
     pub(super) fn must_delay_copy(&self, context: &Context<'_>, length: usize) -> bool {
-        !context.pace.has_ample_room
+        !context.common.arriving.has_ample_room
             && matches!(self.awaited(context, (0, length as u64)), Some(Awaited::Own))
     }
 
@@ -217,8 +217,8 @@ impl Publisher<'_> {
             return Some(Awaited::Own);
         }
         let of_others = (of_node || of_account) && unwanted > 0
-            || of_node && context.pace.arriving != [0; 2]
-            || of_account && context.pace.account_has_arrivals;
+            || of_node && context.common.arriving.bytes != [0; 2]
+            || of_account && context.common.arriving.concerns_account;
         of_others.then_some(Awaited::OtherGroups)
     }
 

@@ -122,7 +122,7 @@ impl Restore {
         }
         let mut restore = Self::new(mark, until, SuspectRanges::default());
         let (context, group) = (&mut *turn.context, turn.contents.group);
-        let resident = context.pace.resident_messages();
+        let resident = context.common.resident_messages();
         restore.loads_index = turn.contents.retention.storage == StorageType::File
             && resident.is_some_and(|it| mark.last.get() > it.min(MAY_HAVE_SAVED));
         if restore.loads_index {
@@ -322,7 +322,7 @@ impl Restore {
         let last = next_suspect.map_or(self.mark.last, |run| run.first.previous());
         let (context, group) = (&mut *turn.context, turn.contents.group);
         let (messages, bytes) = (context.limits.read_messages, context.limits.load);
-        if context.pace.disk.summaries && self.held.is_none() {
+        if context.common.disk.summaries && self.held.is_none() {
             let id = context.out.next_load(group);
             context.out.push(Command::ReadSummaries { id, group, first, last, messages, bytes });
             self.load = id;

@@ -56,7 +56,7 @@ impl Stream {
 
     /// Adopts the node's new wall-clock offset.
     pub(crate) fn wall_clock_changed(&mut self, context: &Context<'_>) {
-        self.wall = context.pace.wall;
+        self.wall = context.common.wall;
         self.contents.schedules.reset_retries();
     }
 

@@ -224,7 +224,7 @@ impl LeaderScrub {
 
     /// Reserves the next time slot that the node's other streams leave free.
     fn reserve_slot(&mut self, turn: &mut Turn<'_, '_>) -> Option<Findings> {
-        let until = turn.context.pace.turn(turn.context.now, turn.context.timers.comparison_turn);
+        let until = turn.context.common.scrubs.reserve(turn.context.now, turn.context.timers.comparison_turn);
         self.step = Step::Waiting { until };
         self.advance(turn, false)
     }
@@ -303,7 +303,7 @@ impl LeaderScrub {
     /// Judges a range once all members have responded or timed out.
     fn judge_answers(&mut self, turn: &mut Turn<'_, '_>) -> Option<Findings> {
         // Only a jetwake node sends pulses.
-        let has_pulsed = |peer: &&PeerId| turn.context.pace.fitness.has_pulsed(**peer);
+        let has_pulsed = |peer: &&PeerId| turn.context.common.fitness.has_pulsed(**peer);
         self.jetwake_peers.extend(turn.peers.members.iter().filter(has_pulsed));
         self.leave_out_silent(turn.context.out);
         let Step::Querying(query) = &self.step else { return None };

@@ -16,7 +16,7 @@ use jetwake::limits::{Limits, Timers};
 use jetwake::node::Wake;
 use jetwake::options::Options;
 use jetwake::outbox::Outbox;
-use jetwake::pace::Pace;
+use jetwake::common::Common;
 use jetwake::random::Random;
 use jetwake::stream::index::StreamIndex;
 use jetwake::stream::{OpenBatches, Stream};
@@ -32,7 +32,7 @@ struct Host {
     random: Random,
     out: Outbox,
     budget: Budget,
-    pace: Pace,
+    common: Common,
     batches: OpenBatches,
 }
 
@@ -47,13 +47,13 @@ impl Host {
             random: Random::new(0),
             out: Outbox::new(),
             budget: Budget::new(0, 0),
-            pace: Pace::new(Options::default(), disk),
+            common: Common::new(Options::default(), disk),
             batches: OpenBatches::default(),
         }
     }
 
     fn context(&mut self) -> Context<'_> {
-        let Self { now, limits, timers, random, out, budget, pace, batches } = self;
+        let Self { now, limits, timers, random, out, budget, common, batches } = self;
         Context {
             now: *now,
             limits,
@@ -61,7 +61,7 @@ impl Host {
             random,
             out,
             budget,
-            pace,
+            common,
             batches,
             stored: Stored::default(),
         }

@@ -277,12 +277,12 @@ pub(super) fn decide(
         meta.decide_with(change.request, input, delivery, context.random)?;
     decided.set_requester(input.subject, change.reply);
     if waiting.new {
-        decided.count_updates_from(context.pace.cluster.first_update);
+        decided.count_updates_from(context.common.cluster.first_update);
         if let (Decided::Consumer(_, watch), Some(end)) = (&mut decided, end) {
             watches::note_end(watch, end);
         }
     } else if waiting.kind == ResponseType::StreamUpdate {
-        decided.count_updates_from(context.pace.cluster.first_update_at(context.wall_time()));
+        decided.count_updates_from(context.common.cluster.first_update_at(context.wall_time()));
     }
     let entry = decided.to_bytes();
     if !decided.is_removal() {

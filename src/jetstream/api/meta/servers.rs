@@ -30,7 +30,7 @@ impl Servers {
     pub(super) fn review(&mut self, MetaHost { groups, mail, .. }: &mut MetaHost) {
         let mut advise =
             |subject, kind, fields| mail.push_back(ToShard::Advisory { subject, kind, fields });
-        let was_full = core::mem::replace(&mut self.disk_full, groups.pace.disk_full);
+        let was_full = core::mem::replace(&mut self.disk_full, groups.common.occupancy.disk_full);
         if self.disk_full && !was_full {
             let fields = describe(groups, groups.me, &groups.config.name);
             advise("SERVER.OUT_OF_STORAGE", "server_out_of_space", fields);

@@ -205,7 +205,7 @@ impl Follower {
                 turn.report(self.describe(turn.contents));
             }
             Step::Removing { until, server } if now >= until => {
-                match turn.context.pace.work.admit(now) {
+                match turn.context.common.work.admit(now) {
                     Ok(()) => self.send_request(turn, leader.or(server)),
                     Err(until) => self.step = Step::Removing { until, server },
                 }

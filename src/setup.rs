@@ -11,7 +11,7 @@ use crate::options::{DiskFeatures, Options, Sharding};
 use crate::subject::Subject;
 use crate::time::Duration;
 
-/// The argument of [`Node::start`](super::Node::start). The default is what the `jetwake` program uses.
+/// The argument of [`Node::start`](crate::Node::start). The default is what the `jetwake` program uses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Setup {
@@ -42,7 +42,7 @@ pub struct Setup {
     /// therefore replace a leader that hangs without waiting for the election timeout, and idle groups sleep.
     pub silence: Option<Duration>,
     /// Divides the streams that the meta group assigns among shards, which
-    /// [`poll_with`](super::Node::poll_with) can run on several threads. Default: one shard.
+    /// [`poll_with`](crate::Node::poll_with) can run on several threads. Default: one shard.
     ///
     /// With several shards, the node's queries reflect an event only once its commands have been polled.
     pub sharding: Sharding,
@@ -83,7 +83,7 @@ impl Setup {
         self.shared.iter().find(|shared| shared.group == group)
     }
 
-    pub(super) fn check(&self, config: &Config) -> Result<(), ConfigError> {
+    pub(crate) fn check(&self, config: &Config) -> Result<(), ConfigError> {
         let invalid = |field: &str, why| Err(ConfigError { field: field.into(), why });
         let (shards, groups) = (self.sharding.count, config.groups.len());
         if !(1..=Sharding::MAX).contains(&shards) {
