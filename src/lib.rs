@@ -238,4 +238,4 @@ pub use crate::{
 #[doc(hidden)]
 pub use internal::filter_tree::FilterTree;
 #[doc(hidden)]
-pub use internal::{budget, context, outbox, common, random, sorted, usage};
+pub use internal::{budget, common, context, outbox, random, sorted, usage};

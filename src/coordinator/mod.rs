@@ -373,7 +373,8 @@ impl Coordinator {
 
     fn await_shard(&mut self) {
         self.unconfirmed += 1;
-        self.host.tell(ToShard::Confirm { is_isolated: self.host.groups.common.fitness.is_isolated });
+        self.host
+            .tell(ToShard::Confirm { is_isolated: self.host.groups.common.fitness.is_isolated });
     }
 
     /// Does the work that must wait until the shard has closed and erased the groups of deleted streams.

@@ -136,7 +136,8 @@ impl Surveys {
                 return groups.out.answer(request, refusal);
             }
         };
-        let (me, nonce, servers) = (groups.me, groups.random.bits(), &groups.common.cluster.servers);
+        let (me, nonce, servers) =
+            (groups.me, groups.random.bits(), &groups.common.cluster.servers);
         for server in servers {
             send(&mut groups.out, me, *server, Step::Survey { nonce, only: only.clone() });
         }

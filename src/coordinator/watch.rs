@@ -265,7 +265,8 @@ impl Watch {
         ];
         let (unfit, latency) = (reasons.into_iter().flatten().max(), ledger.disk.latency());
         let own = Condition { unfit, latency, disconnected: shard.disconnected };
-        let has_changed = core::mem::replace(&mut host.groups.common.fitness.own, own).unfit != unfit;
+        let has_changed =
+            core::mem::replace(&mut host.groups.common.fitness.own, own).unfit != unfit;
         if has_news || has_changed {
             let peers: Vec<_> = self.pairs.watched().collect();
             peers.into_iter().for_each(|peer| self.greet(&mut host.groups, peer));

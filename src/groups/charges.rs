@@ -40,7 +40,8 @@ impl Charge {
         let common = &mut *context.common;
         (common.arriving.bytes, common.arriving.has_ample_room) =
             (usage.arrivals.node, !is_near && !usage.is_metering());
-        common.arriving.concerns_account = !common.arriving.has_ample_room && usage.has_arrivals(account, group.id);
+        common.arriving.concerns_account =
+            !common.arriving.has_ample_room && usage.has_arrivals(account, group.id);
         if common.arriving.concerns_account {
             let expected = stored.account.saturating_add(usage.arrivals.of(account));
             context.stored.account = context.stored.account.max(expected);

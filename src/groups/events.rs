@@ -207,8 +207,9 @@ impl Groups {
             let Some(before) = before else {
                 // A member that lags keeps its records for long. Each is a slice of a driver's buffer,
                 // and would keep all of that from being freed.
-                let is_kept =
-                    cx.common.allowed.has_budget() && group.leading.is_none() && !group.is_settled();
+                let is_kept = cx.common.allowed.has_budget()
+                    && group.leading.is_none()
+                    && !group.is_settled();
                 let copy = is_kept.then(|| Bytes::copy_from_slice(payload));
                 let payload = copy.as_ref().unwrap_or(payload);
                 return group.handle_message(cx, from, subject, reply.take(), payload);

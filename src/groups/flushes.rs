@@ -11,8 +11,8 @@
 use alloc::collections::VecDeque;
 
 use super::Groups;
-use crate::ids::{GroupId, WriteId};
 use crate::common::Common;
+use crate::ids::{GroupId, WriteId};
 use crate::sorted::SortedSet;
 use crate::time::{Duration, Time};
 

@@ -76,7 +76,8 @@ pub(crate) fn follow(groups: &mut Groups, Liveness { contacts, fitness, fence, n
     let retired = &groups.common.fitness.retired;
     let reviews_members =
         *retired != fitness.retired && retired.len().max(fitness.retired.len()) > 1;
-    groups.common.pairs = Contacts { news: core::mem::take(&mut groups.common.pairs.news), ..contacts };
+    groups.common.pairs =
+        Contacts { news: core::mem::take(&mut groups.common.pairs.news), ..contacts };
     groups.common.fitness = fitness;
     groups.common.fitness.lease_end = fence.linearizable;
     groups.view.fence = fence;
@@ -117,7 +118,9 @@ fn follow_sleep(groups: &mut Groups, from: PeerId, SleepChange { group, asleep_a
             let is_idle = group.may_sleep() && !cx.common.occupancy.disk_full;
             group.member.raft.leader_sleeps(cx, from, at, is_idle);
         }),
-        (None, Some(_)) => groups.common.pairs.announce(from, SleepChange { group, asleep_at: None }),
+        (None, Some(_)) => {
+            groups.common.pairs.announce(from, SleepChange { group, asleep_at: None })
+        }
         (Some(id), None) if groups.group_at(id).is_some_and(|it| it.member.raft.is_asleep()) => {
             inject_bug!(groups.config.limits, PartnerSleepsOn, { return });
             groups.with(id, |group, cx| group.member.raft.wake(cx));

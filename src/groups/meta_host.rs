@@ -13,8 +13,8 @@ use crate::event::Opened;
 use crate::exchange::ToShard;
 use crate::ids::PeerId;
 use crate::internal::submitted::Submitted;
-use crate::setup::Setup;
 use crate::raft::Founding;
+use crate::setup::Setup;
 use crate::time::Time;
 
 #[derive(Debug)]

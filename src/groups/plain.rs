@@ -48,7 +48,9 @@ impl Tenure {
     pub(super) fn check(self, context: &Context<'_>) -> Result<(), ApiError> {
         match self {
             Self::Permanent => Ok(()),
-            Self::Leased if context.common.fitness.lease_end.is_none_or(|end| context.now < end) => {
+            Self::Leased
+                if context.common.fitness.lease_end.is_none_or(|end| context.now < end) =>
+            {
                 Ok(())
             }
             Self::Leased | Self::Held => Err(ApiError::CLUSTER_NOT_LEADER),

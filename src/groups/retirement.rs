@@ -8,9 +8,9 @@
 
 use super::Groups;
 use super::group::Group;
+use crate::common::Common;
 use crate::context::Context;
 use crate::ids::PeerId;
-use crate::common::Common;
 use crate::raft::{Change, Raft};
 use crate::replica::Member;
 use crate::time::Time;
@@ -59,7 +59,8 @@ impl Retirement {
         if context.now < due {
             return Some(due);
         }
-        let runs = |peer| raft.keeps_up(context, peer) && context.common.fitness.is_responsive(peer);
+        let runs =
+            |peer| raft.keeps_up(context, peer) && context.common.fitness.is_responsive(peer);
         if self.survivor == raft.me() && (runs(first) || runs(second)) {
             let leaving = if runs(first) { second } else { first };
             // A change that is rejected is retried.

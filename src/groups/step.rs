@@ -192,7 +192,9 @@ impl Groups {
         self.tidying.note(self.now, id, change);
         self.common.pairs.watch(group.member.raft.others());
         match &group.machine {
-            StateMachine::Stream(stream) if stream.is_uncounted() => self.common.occupancy.uncounted.insert(id),
+            StateMachine::Stream(stream) if stream.is_uncounted() => {
+                self.common.occupancy.uncounted.insert(id)
+            }
             _ => self.common.occupancy.uncounted.remove(&id),
         };
         if self.common.options.leadership_changes {
@@ -218,7 +220,8 @@ impl Groups {
         // so the earlier timer may stay, and find nothing due.
         let is_postponed = |(set, _): (Time, Wake)| matches!(deadline, Some((new, Wake::Election)) if self.now < set && set <= new);
         let set = self.timers.get(id);
-        if set != deadline && (self.common.pairs.peers.is_empty() || !set.is_some_and(is_postponed)) {
+        if set != deadline && (self.common.pairs.peers.is_empty() || !set.is_some_and(is_postponed))
+        {
             self.timers.set(id, deadline);
         }
     }

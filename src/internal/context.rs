@@ -1,11 +1,11 @@
 //! The node-wide state that a group may use while it handles one event.
 
 use crate::budget::Budget;
+use crate::common::Common;
 use crate::internal::open_batches::OpenBatches;
 use crate::limits::{Limits, Timers};
 use crate::options::{DiskFeatures, Options};
 use crate::outbox::Outbox;
-use crate::common::Common;
 use crate::random::Random;
 use crate::time::Time;
 use crate::usage::Stored;

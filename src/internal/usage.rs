@@ -8,10 +8,10 @@ use alloc::vec::Vec;
 
 use self::arrivals::{Arrivals, MARGIN, near_limits};
 use self::tiers::Tiers;
+use crate::common::Common;
 use crate::ids::GroupId;
 use crate::limits::Limits;
 use crate::options::{AccountQuota, Quotas};
-use crate::common::Common;
 use crate::sorted::{SortedMap, SortedSet};
 use crate::wire::{StorageType, StreamConfig};
 

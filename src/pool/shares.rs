@@ -25,7 +25,8 @@ impl Pool {
             scrub = scrub.max(common.scrubs);
         }
         for Groups { common, batches: own, .. } in self.groups_mut() {
-            common.occupancy.stored_elsewhere = [0, 1].map(|at| stored[at] - common.occupancy.stored[at]);
+            common.occupancy.stored_elsewhere =
+                [0, 1].map(|at| stored[at] - common.occupancy.stored[at]);
             common.occupancy.is_counting_elsewhere = uncounted > common.occupancy.uncounted.len();
             own.elsewhere = batches - own.count();
             common.scrubs = scrub;

@@ -2,8 +2,8 @@
 
 use alloc::vec::Vec;
 
-use crate::ids::{Index, PeerId};
 use crate::common::Common;
+use crate::ids::{Index, PeerId};
 use crate::wire::PeerState;
 use crate::wire::control::Unfit;
 

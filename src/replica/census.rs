@@ -274,7 +274,8 @@ impl Census {
         member.instruct(context);
         let raft = &member.raft;
         let quick = timers.heartbeat / QUICK_ROUNDS;
-        self.is_deserted = around.assignment.is_some() && raft.members().are_deserted(context.common);
+        self.is_deserted =
+            around.assignment.is_some() && raft.members().are_deserted(context.common);
         if self.round == 0 && (waits || self.is_deserted || !raft.is_intact()) {
             // Most impaired members hear from a leader within a heartbeat.
             let expects_none = self.rejoins || self.is_deserted || raft.is_alone();

@@ -20,7 +20,8 @@ const MAX_KEYS_PER_RESIDENT: u64 = 16;
 impl Contents {
     /// Saves the index if that is due, and the store has been sent all its changes.
     fn save_index(&mut self, context: &mut Context<'_>, interval: u64, is_stored: bool) {
-        let may_save = context.common.disk.pages && is_stored && !self.schedules.needs_all_messages();
+        let may_save =
+            context.common.disk.pages && is_stored && !self.schedules.needs_all_messages();
         if !self.index.is_save_due(context.now, interval, may_save.then_some(self.erased_at)) {
             return;
         }

@@ -47,7 +47,8 @@ impl NoSpace {
         if context.common.occupancy.disk_full && needed > 0 {
             return Err(Self::DiskFull);
         }
-        let is_counting = !context.common.occupancy.uncounted.is_empty() || context.common.occupancy.is_counting_elsewhere;
+        let is_counting = !context.common.occupancy.uncounted.is_empty()
+            || context.common.occupancy.is_counting_elsewhere;
         if is_counting && limit < Limits::default().stored_bytes.get() {
             return Err(Self::Counting);
         }

@@ -10,12 +10,12 @@ use super::publish::header::Fields;
 use super::turn::{Peers, Turn};
 use crate::budget::Budget;
 use crate::command::Command;
+use crate::common::Common;
 use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{GroupId, LoadId, PeerId, Sequence};
 use crate::limits::{Limits, Timers};
 use crate::outbox::Outbox;
-use crate::common::Common;
 use crate::random::Random;
 use crate::subject::Subject;
 use crate::time::Time;
@@ -44,7 +44,10 @@ pub(super) fn with_replica(messages: u64, test: impl FnOnce(&mut Turn<'_, '_>)) 
         random: &mut Random::new(1),
         out: &mut Outbox::new(),
         budget: &mut Budget::new(u64::MAX, u64::MAX),
-        common: &mut Common::new(crate::options::Options::default(), crate::options::DiskFeatures::NONE),
+        common: &mut Common::new(
+            crate::options::Options::default(),
+            crate::options::DiskFeatures::NONE,
+        ),
         batches: &OpenBatches::default(),
         stored: Stored::default(),
     };

@@ -1,11 +1,10 @@
 //! The open segments, and the blocks and tables that were read last. All read threads share them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use jetwake::command::Place;
-use jetwake::sorted::SortedMap;
 
 use crate::blocks::Table;
 use crate::segment::{Extent, Position};
@@ -25,10 +24,10 @@ pub(crate) struct Contents {
 
 #[derive(Default)]
 pub(crate) struct Cache {
-    files: SortedMap<u32, Arc<dyn File>>,
+    files: BTreeMap<u32, Arc<dyn File>>,
     /// Newest first.
     blocks: VecDeque<Arc<Contents>>,
-    tables: SortedMap<Position, Arc<Table>>,
+    tables: BTreeMap<Position, Arc<Table>>,
     /// Each insertion of a table and its bytes, which count until it leaves this queue.
     order: VecDeque<(Position, usize)>,
     table_bytes: usize,

@@ -9,6 +9,7 @@ mod replica;
 mod settled;
 mod unapplied;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -17,7 +18,6 @@ use bytes::Bytes;
 use jetwake::command::LogChange;
 use jetwake::event::{Damage, Failure};
 use jetwake::ids::Index;
-use jetwake::sorted::SortedSet;
 
 pub use self::configured::{copy_configured, discard_configured};
 pub use self::groups::{discard, export};
@@ -129,7 +129,7 @@ fn check_groups(
     let mut reader = Reader::new(volume, state.seed);
     let assignments = Assignments::read(&mut reader, &state).map_err(into_error)?;
     let mut walk =
-        Walk { reader, assignments, copy: copy.transpose()?, checked, used: SortedSet::new() };
+        Walk { reader, assignments, copy: copy.transpose()?, checked, used: BTreeSet::new() };
     let mut wanted = state.groups.values().filter(|group| is_wanted(group));
     wanted.try_for_each(|group| walk.group(group)).map_err(into_error)?;
     for kept in state.preserved.iter().filter(|kept| restored.segments.contains_key(kept)) {
@@ -179,7 +179,7 @@ struct Walk {
     copy: Option<Engine>,
     checked: Checked,
     /// The segments that data refers to.
-    used: SortedSet<u32>,
+    used: BTreeSet<u32>,
 }
 
 impl Walk {

@@ -11,6 +11,7 @@ mod messages;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Read};
 use std::path::Path;
@@ -20,7 +21,6 @@ use std::time::Duration;
 use jetwake::command::LogChange;
 use jetwake::event::{Damage, Damaged, Failure, RecoveryStatus};
 use jetwake::ids::{GroupName, Index};
-use jetwake::sorted::SortedMap;
 use tokio::time::Instant;
 
 use self::database::{Database, unseal};
@@ -41,9 +41,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Default)]
 struct Source {
     database: Option<Database>,
-    numbers: SortedMap<String, u32>,
+    numbers: BTreeMap<String, u32>,
     /// The groups whose erasure was interrupted.
-    erasing: SortedMap<String, u32>,
+    erasing: BTreeMap<String, u32>,
     /// The reason why the database is unusable.
     damage: Option<Damage>,
 }
@@ -126,7 +126,7 @@ fn copy(
     tracing::info!(target: LOG, "{}: converting {} to the current format", dir.display(), format_size(total));
     let engine = Engine::start(volume.clone(), sizes, &[], Outputs::discarded())?;
     let mut conversion = Conversion { engine, copied: 0, total, reported: Instant::now() };
-    let mut groups: SortedMap<&str, Option<u32>> =
+    let mut groups: BTreeMap<&str, Option<u32>> =
         configured.iter().map(|name| (name.as_str(), None)).collect();
     groups.extend(
         store

@@ -21,6 +21,7 @@ mod start;
 mod survey;
 mod verify;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -28,7 +29,6 @@ use jetwake::command::{Command, StoreChange};
 use jetwake::event::{AsideCopy, Event, Failure};
 use jetwake::ids::{GroupId, GroupName, Sequence, StoreId, WriteId};
 use jetwake::memory::MemoryDisk;
-use jetwake::sorted::SortedMap;
 use jetwake::time::Time;
 use jetwake::wire::StorageType;
 use tokio::time::Instant;
@@ -152,7 +152,7 @@ struct Waiting {
     /// The last log write.
     written: Option<WriteId>,
     /// The first log write of each group with file storage.
-    unsynced: SortedMap<GroupId, WriteId>,
+    unsynced: BTreeMap<GroupId, WriteId>,
     /// Whether there is a log write of a memory group.
     in_memory: bool,
     /// The last store write.
@@ -166,9 +166,9 @@ pub(crate) struct Engine {
     out: Outputs,
     state: State,
     /// The number of each group in `state`.
-    numbers: SortedMap<String, u64>,
+    numbers: BTreeMap<String, u64>,
     next_number: u64,
-    open: SortedMap<GroupId, Open>,
+    open: BTreeMap<GroupId, Open>,
     memory: MemoryDisk,
     writer: Writer,
     /// For the engine's own reads.

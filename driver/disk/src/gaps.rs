@@ -4,8 +4,9 @@
 //! looks like corrupt records and messages, and the node names them in the same way. A removal
 //! that was in a gap may be undone, so the result is not a state that replicas share.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use jetwake::event::Failure;
-use jetwake::sorted::{SortedMap, SortedSet};
 
 use crate::blocks::{Block, Run};
 use crate::placement::{Assignments, members};
@@ -20,9 +21,9 @@ const MAX_LOST_RECORDS: u64 = 1 << 22;
 #[derive(Default)]
 pub(crate) struct AfterGap {
     /// The groups whose store has changed since.
-    stored: SortedSet<u64>,
+    stored: BTreeSet<u64>,
     /// The groups whose log has grown since, and so has not lost its end.
-    pub(crate) appended: SortedSet<u64>,
+    pub(crate) appended: BTreeSet<u64>,
 }
 
 impl AfterGap {
@@ -82,10 +83,10 @@ impl AfterGap {
 /// A read error that does not indicate corruption.
 pub(crate) fn rewind_replicated(
     state: &mut State,
-    mut before: SortedMap<u64, Group>,
+    mut before: BTreeMap<u64, Group>,
     reader: &mut Reader,
-) -> Result<SortedSet<u64>, Failure> {
-    let (assignments, mut kept) = (Assignments::read(reader, state)?, SortedSet::new());
+) -> Result<BTreeSet<u64>, Failure> {
+    let (assignments, mut kept) = (Assignments::read(reader, state)?, BTreeSet::new());
     for (number, group) in &state.groups {
         let replicas = members(reader, group)?.or_else(|| assignments.replicas(group));
         if replicas == Some(1) || group.is_set_aside() {
@@ -93,7 +94,7 @@ pub(crate) fn rewind_replicated(
         }
     }
     state.groups.retain(|number, _| kept.contains(number));
-    let names: SortedSet<_> = state.groups.values().map(|group| &group.name).collect();
+    let names: BTreeSet<_> = state.groups.values().map(|group| &group.name).collect();
     before.retain(|number, group| !kept.contains(number) && !names.contains(&group.name));
     state.groups.append(&mut before);
     Ok(kept)

@@ -4,6 +4,7 @@
 //! Invariant: the commands of one group are performed in order. The engine's reports of writes
 //! may cover some that are still queued here, but any read of their data is queued behind them.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,7 +13,6 @@ use jetwake::command::{Command, LogChange, StoreChange};
 use jetwake::event::Event;
 use jetwake::ids::{GroupId, Sequence};
 use jetwake::memory::MemoryDisk;
-use jetwake::sorted::SortedSet;
 use jetwake::wire::StorageType;
 
 use crate::worker::Worker;
@@ -23,7 +23,7 @@ const BRIEF: u64 = 1024;
 
 /// The open groups in memory.
 #[derive(Debug, Default)]
-pub(crate) struct MemoryLane(SortedSet<GroupId>);
+pub(crate) struct MemoryLane(BTreeSet<GroupId>);
 
 impl MemoryLane {
     /// Passes a command for a group in memory to `take`. Returns it if the engine needs it.

@@ -5,7 +5,7 @@
 //!
 //! Invariant: a page of the saved index keeps its place until the next save.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 
@@ -13,7 +13,6 @@ use bytes::Bytes;
 use jetwake::command::{Command, PageOperation};
 use jetwake::event::{Event, Failure};
 use jetwake::ids::{GroupId, LoadId, Sequence};
-use jetwake::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use crate::LOG;
@@ -90,15 +89,15 @@ fn room(length: u32) -> u64 {
 /// The pages of one stream.
 #[derive(Default, Serialize, Deserialize)]
 struct Layout {
-    places: SortedMap<u64, Place>,
+    places: BTreeMap<u64, Place>,
     /// The unused offsets for each size, and the end of all places.
-    free: SortedMap<u64, Vec<u64>>,
+    free: BTreeMap<u64, Vec<u64>>,
     end: u64,
     /// The places that only the saved index still uses.
     #[serde(skip)]
     retained: Vec<Place>,
     #[serde(skip)]
-    in_memory: SortedMap<u64, Bytes>,
+    in_memory: BTreeMap<u64, Bytes>,
     /// The pages that the node has taken, oldest first. One that returns unchanged is not written again.
     #[serde(skip)]
     lent: VecDeque<Lent>,
@@ -139,8 +138,8 @@ impl Layout {
 pub(crate) struct Pages {
     volume: Arc<dyn Volume>,
     cipher: Option<Cipher>,
-    numbers: SortedMap<GroupId, u64>,
-    layouts: SortedMap<u64, Layout>,
+    numbers: BTreeMap<GroupId, u64>,
+    layouts: BTreeMap<u64, Layout>,
     /// The file that was used last, so that all streams need one descriptor.
     file: Option<(u64, Box<dyn File>)>,
 }
@@ -385,7 +384,7 @@ mod tests {
         {
             let volume = Arc::new(Directory::new(dir.path().join(folder), cipher));
             let (mut pages, mut random, mut most) = (Pages::new(volume.clone()), Random::new(1), 0);
-            let mut model: [SortedMap<u64, Bytes>; 2] = Default::default();
+            let mut model: [BTreeMap<u64, Bytes>; 2] = Default::default();
             let mut saved = model.clone().map(|pages| (Bytes::new(), pages));
             for count in 0..3000 {
                 if count % 150 == 0 {

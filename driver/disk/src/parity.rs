@@ -12,10 +12,9 @@
 mod stripe;
 mod writer;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
-
-use jetwake::sorted::SortedSet;
 
 pub(crate) use self::stripe::LANES;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -133,7 +132,7 @@ impl<'a> Parity<'a> {
         let sectors =
             (range.start - range.start % layout.sector as u64..range.end).step_by(layout.sector);
         let mut patches = None::<Vec<Patch>>;
-        for number in sectors.map(|offset| layout.stripe_at(offset)).collect::<SortedSet<_>>() {
+        for number in sectors.map(|offset| layout.stripe_at(offset)).collect::<BTreeSet<_>>() {
             if let Some(stripe) = self.stripe(number)?.filter(|it| it.end() > range.start) {
                 patches.get_or_insert_default().extend(stripe.patch(segment, range)?);
             }

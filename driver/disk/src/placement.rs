@@ -8,7 +8,6 @@ use bytes::{Buf, Bytes};
 use jetwake::event::Failure;
 use jetwake::ids::GroupName;
 use jetwake::limits::Limits;
-use jetwake::sorted::SortedMap;
 use jetwake::wire::{
     AppendEntry, ClientInfo, EntryKind, MetaOp, MetaSnapshot, NamedPeer, PeerState, RaftGroup,
     RaftSnapshot, StreamAssignment,
@@ -94,7 +93,7 @@ pub(crate) fn peer_state(reader: &mut Reader, group: &Group) -> Result<Option<Pe
 #[derive(Default)]
 pub(crate) struct Assignments {
     /// The number of servers of each group.
-    groups: SortedMap<String, usize>,
+    groups: BTreeMap<String, usize>,
     /// The account of each stream's group, unless it is the global one.
     accounts: BTreeMap<String, String>,
     /// Whether there is a meta group, and all its data is readable.

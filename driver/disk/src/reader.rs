@@ -3,6 +3,7 @@
 //! Jobs run on other threads than the engine, so a slow read delays no write. The
 //! [pool](crate::read_pool) orders them, so that a segment outlives every read that was planned for it.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::Sender;
@@ -12,7 +13,6 @@ use bytes::Bytes;
 use jetwake::command::Place;
 use jetwake::event::{Damage, Damaged, Event, Failure, LostMessages, StoredMessage, StoredSummary};
 use jetwake::ids::{GroupId, LoadId, Sequence};
-use jetwake::sorted::SortedSet;
 
 use crate::LOG;
 use crate::blocks::{Block, MIN_PIECEWISE, PIECE, Run, Table, decode_summary, decode_table};
@@ -143,7 +143,7 @@ pub(crate) struct Reader {
     is_assistant: bool,
     pages: Pages,
     /// The segments whose read errors have outlasted [`MAX_PAUSES`].
-    unreadable: SortedSet<u32>,
+    unreadable: BTreeSet<u32>,
     /// Receives each piece of corrupt data.
     pub(crate) corrupt: Option<Sender<Extent>>,
     /// Whether it writes restored sectors again. Only the reader that overwrites erased messages
@@ -162,7 +162,7 @@ impl Reader {
             seed,
             cache: Arc::default(),
             is_assistant: false,
-            unreadable: SortedSet::new(),
+            unreadable: BTreeSet::new(),
             corrupt: None,
             rewrites: false,
             unused: None,

@@ -5,11 +5,11 @@
 //! The [watermark](crate::watermark) and each header therefore say how much was durable, and a
 //! segment is fsynced before the next one is written.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 
 use jetwake::event::Damage;
-use jetwake::sorted::{SortedMap, SortedSet};
 
 use crate::codec::{self, Cipher};
 use crate::engine::Sizes;
@@ -69,7 +69,7 @@ impl Batch {
 /// An error that does not indicate corruption.
 pub(crate) fn replay(
     volume: &dyn Volume,
-    segments: &SortedMap<u32, u64>,
+    segments: &BTreeMap<u32, u64>,
     state: &mut State,
     mut from: Position,
     evidence: Evidence,
@@ -99,12 +99,12 @@ pub(crate) fn replay(
 /// An error that does not indicate corruption.
 pub(crate) fn replay_after_gap(
     volume: &dyn Volume,
-    segments: &SortedMap<u32, u64>,
+    segments: &BTreeMap<u32, u64>,
     state: &mut State,
     mut next: Position,
     evidence: Evidence,
-) -> Result<SortedSet<u64>, DiskError> {
-    let (mut after_gap, mut unstored) = (AfterGap::default(), SortedSet::new());
+) -> Result<BTreeSet<u64>, DiskError> {
+    let (mut after_gap, mut unstored) = (AfterGap::default(), BTreeSet::new());
     for (&number, &length) in segments.range(next.segment..) {
         let segment = Segment::open(volume, number, length, state.seed)?;
         let failed = |error| DiskError::io(&segment.path, error);
@@ -145,7 +145,7 @@ pub(crate) fn replay_after_gap(
         segment.file.sync().map_err(failed)?;
     }
     let complete = matches!(evidence, Evidence::Synced(mark) if mark <= next);
-    Ok(if complete { after_gap.appended } else { SortedSet::new() })
+    Ok(if complete { after_gap.appended } else { BTreeSet::new() })
 }
 
 struct Segment<'a> {

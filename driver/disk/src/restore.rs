@@ -2,8 +2,9 @@
 //!
 //! The only bytes that this discards are those after the last batch that is known to be durable.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use jetwake::event::Damage;
-use jetwake::sorted::{SortedMap, SortedSet};
 
 use crate::DiskError;
 use crate::failure::damage;
@@ -18,16 +19,16 @@ use crate::watermark::{self, Watermark};
 #[derive(Default)]
 pub(crate) struct Restored {
     /// The length of each file.
-    pub(crate) files: SortedMap<String, u64>,
+    pub(crate) files: BTreeMap<String, u64>,
     /// The length of each segment.
-    pub(crate) segments: SortedMap<u32, u64>,
+    pub(crate) segments: BTreeMap<u32, u64>,
     pub(crate) watermark: Option<Watermark>,
     /// The index, with the state after the replay. `None` if there is no usable index.
     pub(crate) replayed: Option<(Index, End)>,
     /// The groups as they were before the first lost change, if there is one.
-    pub(crate) before_gap: Option<SortedMap<u64, Group>>,
+    pub(crate) before_gap: Option<BTreeMap<u64, Group>>,
     /// The groups whose logs end where they should, although the replay passed a gap.
-    pub(crate) continued: SortedSet<u64>,
+    pub(crate) continued: BTreeSet<u64>,
     /// Damage that other files make up for.
     pub(crate) harmless: Vec<Damage>,
 }
@@ -40,7 +41,7 @@ impl Restored {
     pub(crate) fn read(volume: &dyn Volume) -> Result<Self, DiskError> {
         let path = |name: &str| volume.path().join(name);
         let files = volume.list().map_err(|error| DiskError::io(volume.path(), error))?;
-        let files = SortedMap::from_iter(files);
+        let files = BTreeMap::from_iter(files);
         let numbered = |(name, length): (&String, &u64)| Some((segment::number(name)?, *length));
         let segments = files.iter().filter_map(numbered).collect();
         let watermark = Watermark::read(volume)

@@ -3,12 +3,12 @@
 // The fuzz target needs only a part of this.
 #![cfg_attr(not(test), allow(dead_code))]
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use jetwake::random::Random;
-use jetwake::sorted::{SortedMap, SortedSet};
 use rustix::io::Errno;
 
 use crate::codec::Cipher;
@@ -51,10 +51,10 @@ type Link = (Option<String>, Option<(String, usize)>);
 /// The state of a simulated volume.
 #[derive(Clone, Default)]
 pub(crate) struct Files {
-    inodes: SortedMap<usize, Inode>,
+    inodes: BTreeMap<usize, Inode>,
     next_inode: usize,
-    names: SortedMap<String, usize>,
-    durable_names: SortedMap<String, usize>,
+    names: BTreeMap<String, usize>,
+    durable_names: BTreeMap<String, usize>,
     unsynced_links: Vec<Link>,
     /// The size of the file system, if it is limited.
     pub(crate) capacity: Option<u64>,
@@ -85,7 +85,7 @@ pub(crate) struct Files {
     pub(crate) history: Option<Vec<Files>>,
 }
 
-fn link(names: &mut SortedMap<String, usize>, (removed, set): &Link) {
+fn link(names: &mut BTreeMap<String, usize>, (removed, set): &Link) {
     removed.iter().for_each(|name| _ = names.remove(name));
     names.extend(set.clone());
 }
@@ -262,7 +262,7 @@ impl Volume for Simulated {
         files.operation()?;
         files.unsynced_links.drain(..).for_each(|one| link(&mut files.durable_names, &one));
         if files.inodes.len() > files.names.len() {
-            let named: SortedSet<_> = files.names.values().collect();
+            let named: BTreeSet<_> = files.names.values().collect();
             files.inodes.retain(|inode, _| named.contains(inode));
         }
         Ok(())

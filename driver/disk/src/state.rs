@@ -5,11 +5,10 @@
 //!
 //! These types are written in postcard encoding, by position: append variants, and never reorder.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use jetwake::event::{Damage, Damaged, RecoveryStatus, StoreMark, TermAndVote};
-use jetwake::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
 use crate::blocks::{Block, Blocks, Run};
@@ -29,20 +28,20 @@ pub(crate) fn encode<T: Serialize>(value: &T, out: Vec<u8>) -> Vec<u8> {
 pub(crate) struct State {
     pub(crate) seed: Seed,
     /// The groups, by a number that is local to the directory.
-    pub(crate) groups: SortedMap<u64, Group>,
+    pub(crate) groups: BTreeMap<u64, Group>,
     /// Segments with erased messages. They are emptied, overwritten and deleted, unless they are
     /// `in_place`.
-    pub(crate) to_shred: SortedSet<u32>,
+    pub(crate) to_shred: BTreeSet<u32>,
     /// Segments with bytes that could not be read or replayed. Only an operator deletes them.
-    pub(crate) preserved: SortedSet<u32>,
+    pub(crate) preserved: BTreeSet<u32>,
     /// The segments to shred in which only unreferenced data and [`Group::stale`] extents may hold
     /// erased messages, each with a count of its erasures. The index has them after the state.
     #[serde(skip)]
-    pub(crate) in_place: SortedMap<u32, u64>,
+    pub(crate) in_place: BTreeMap<u32, u64>,
     /// The checksums of each group's last two saved indexes, because the file may lag. The index has them
     /// after the state.
     #[serde(skip)]
-    pub(crate) saved_indexes: SortedMap<u64, [u64; 2]>,
+    pub(crate) saved_indexes: BTreeMap<u64, [u64; 2]>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -67,13 +66,13 @@ pub(crate) struct Group {
     /// Losses that are reported whenever the group is opened, until the node has reacted to them.
     pub(crate) findings: Vec<Damaged>,
     /// Segments that may hold unreferenced copies of messages.
-    pub(crate) copies: SortedSet<u32>,
+    pub(crate) copies: BTreeSet<u32>,
     /// The last record that erased a message. `copies` are shredded once it has left the log.
     pub(crate) erased_at: Option<u64>,
     /// The extents of blocks and records that may hold an erased message, or a copy of one that is stored
     /// elsewhere too. The index has them after the state.
     #[serde(skip)]
-    pub(crate) stale: SortedSet<Position>,
+    pub(crate) stale: BTreeSet<Position>,
     /// The log's last index when the group was opened.
     #[serde(skip)]
     pub(crate) opened_at: u64,

@@ -1,5 +1,6 @@
 //! Warnings about data that the node keeps but does not use.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
@@ -7,7 +8,6 @@ use bytes::Bytes;
 use jetwake::event::AsideCopy;
 use jetwake::ids::{GroupName, Sequence};
 use jetwake::limits::Limits;
-use jetwake::sorted::SortedSet;
 use jetwake::time::Time;
 use jetwake::wire::{AppendEntry, ConfigureStream, EntryKind, Op, StreamMessageView};
 
@@ -38,14 +38,14 @@ pub(crate) fn describe(group: &Group, account: Option<&str>) -> String {
 /// The groups that were assigned and are not `open`, with their numbers.
 pub(crate) fn closed<'a>(
     state: &'a State,
-    open: &SortedSet<u64>,
+    open: &BTreeSet<u64>,
 ) -> impl Iterator<Item = (u64, &'a Group)> {
     let groups = state.groups.iter().map(|(number, group)| (*number, group));
     groups.filter(|(number, it)| it.assigned && !it.is_set_aside() && !open.contains(number))
 }
 
 /// The groups with messages that were set aside, or were assigned and are not `open`.
-pub(crate) fn copies(state: &State, open: &SortedSet<u64>) -> Vec<AsideCopy> {
+pub(crate) fn copies(state: &State, open: &BTreeSet<u64>) -> Vec<AsideCopy> {
     let copy = |group: &Group| {
         let original = GroupName::new(group.name.split(ASIDE).next()?).ok()?;
         let messages = group.blocks.iter().map(|block| block.live_from(0)).sum();
@@ -82,7 +82,7 @@ pub(crate) fn warn_of_set_aside(dir: &Path, group: &Group) {
 /// Logs one warning for each group that is not in `claimed` and was not created at run time, and
 /// for corrupt files that were set aside.
 pub(crate) fn warn(dir: &Path, state: &State, claimed: &[GroupName]) {
-    let claimed: SortedSet<&str> = claimed.iter().map(GroupName::as_str).collect();
+    let claimed: BTreeSet<&str> = claimed.iter().map(GroupName::as_str).collect();
     for group in state.groups.values() {
         if group.is_set_aside() {
             warn_of_set_aside(dir, group);

@@ -4,12 +4,11 @@
 //! space can be repeated. A failed fsync cannot: a second one could report success for data that
 //! the kernel has dropped.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use jetwake::event::Failure;
-use jetwake::sorted::SortedMap;
 
 use crate::chore::{Chore, Chores};
 use crate::codec::{self, Cipher};
@@ -52,7 +51,7 @@ pub(crate) struct Writer {
     seed: Seed,
     segment_bytes: u64,
     /// The length of each segment on disk.
-    pub(crate) segments: SortedMap<u32, u64>,
+    pub(crate) segments: BTreeMap<u32, u64>,
     /// The segment of `written`.
     file: Box<dyn File>,
     written: Position,
@@ -80,7 +79,7 @@ impl Writer {
     pub(crate) fn new(
         (volume, chores): (Arc<dyn Volume>, Chores),
         (seed, segment_bytes): (Seed, u64),
-        mut segments: SortedMap<u32, u64>,
+        mut segments: BTreeMap<u32, u64>,
         (file, end): (Box<dyn File>, Position),
         watermark: WatermarkFile,
         parity: ParityWriter,

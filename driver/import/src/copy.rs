@@ -1,11 +1,11 @@
 //! Restores streams, and compares the results with the store. Doing a job twice changes nothing.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use jetwake::ids::Sequence;
-use jetwake::sorted::SortedMap;
 use jetwake::stream::{RESTORE_CREATED, RESTORE_PEERS, RESTORE_POSITIONS, UNCLAIMED_THROUGH};
 use jetwake::wire::api_level::REQUIRED_LEVEL;
 use jetwake::wire::{
@@ -153,7 +153,7 @@ struct Transfer<'a> {
     /// `None` for a stream in memory.
     messages: Option<&'a Messages>,
     /// The positions of the sources that were in doubt.
-    positions: Option<&'a SortedMap<String, u64>>,
+    positions: Option<&'a BTreeMap<String, u64>>,
     requests: Requests,
     chunk: usize,
     progress: &'a Progress,

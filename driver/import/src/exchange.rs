@@ -1,10 +1,10 @@
 //! How the servers of a cluster learn each other's inventories and progress.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use jetwake::ids::PeerId;
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::wire::file_store::Checksum;
 use serde::{Deserialize, Serialize};
 
@@ -46,7 +46,7 @@ pub(crate) struct Status {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Decisions {
     /// The servers of the old cluster without which the import goes on, even if they start later.
-    pub(crate) retired: SortedSet<PeerId>,
+    pub(crate) retired: BTreeSet<PeerId>,
     /// The digest of a plan, and the positions in the origins that this server imports under it.
     pub(crate) positions: Option<(u64, Positions)>,
 }
@@ -60,7 +60,7 @@ struct PartRequest {
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct StatusRequest {
     /// The servers of the old cluster, as far as the sender knows.
-    pub(crate) awaited: SortedSet<PeerId>,
+    pub(crate) awaited: BTreeSet<PeerId>,
 }
 
 /// What a server answers when the others ask about the import.
@@ -127,7 +127,7 @@ impl Board {
 /// The last that each server has said, this one included.
 #[derive(Default)]
 pub(crate) struct Peers {
-    pub(crate) all: SortedMap<String, Peer>,
+    pub(crate) all: BTreeMap<String, Peer>,
     pub(crate) request: StatusRequest,
 }
 
@@ -142,7 +142,7 @@ impl Peers {
         self.all.values().any(|peer| peer.status.stage == Some(Stage::Done))
     }
 
-    pub(crate) fn retired(&self) -> SortedSet<PeerId> {
+    pub(crate) fn retired(&self) -> BTreeSet<PeerId> {
         self.all.values().flat_map(|peer| &peer.status.decisions.retired).copied().collect()
     }
 

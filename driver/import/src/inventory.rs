@@ -1,7 +1,8 @@
 //! What a server tells the others about its store. The same files give the same inventory.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use jetwake::ids::{PeerId, Sequence};
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::wire::{ConsumerConfig, ConsumerState, GoTime, StreamConfig};
 use serde::{Deserialize, Serialize};
 
@@ -20,22 +21,22 @@ pub(crate) struct Inventory {
     /// borrowed another server's.
     pub(crate) fault: Option<ImportError>,
     /// The streams of that catalog whose files this server has.
-    pub(crate) held: SortedMap<String, Held>,
+    pub(crate) held: BTreeMap<String, Held>,
 }
 
 /// All streams that exist, as far as one server knows.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Catalog {
     pub(crate) position: LogPosition,
-    pub(crate) peers: SortedSet<PeerId>,
-    pub(crate) streams: SortedMap<String, StreamEntry>,
+    pub(crate) peers: BTreeSet<PeerId>,
+    pub(crate) streams: BTreeMap<String, StreamEntry>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct StreamEntry {
     pub(crate) account: String,
     pub(crate) definition: Definition<StreamConfig>,
-    pub(crate) consumers: SortedMap<String, Definition<ConsumerConfig>>,
+    pub(crate) consumers: BTreeMap<String, Definition<ConsumerConfig>>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -58,7 +59,7 @@ pub(crate) struct LogPosition {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Held {
     pub(crate) replica: Result<Replica>,
-    pub(crate) consumers: SortedMap<String, Result<ConsumerReplica>>,
+    pub(crate) consumers: BTreeMap<String, Result<ConsumerReplica>>,
 }
 
 #[derive(Serialize, Deserialize)]

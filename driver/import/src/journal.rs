@@ -1,10 +1,10 @@
 //! The file `import` in the data directory: what was imported, and how far.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
-use jetwake::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use crate::exchange::{Decisions, Stage};
@@ -32,7 +32,7 @@ pub(crate) struct Journal {
     pub(crate) is_joint: bool,
     #[serde(default)]
     pub(crate) decisions: Decisions,
-    pub(crate) fingerprints: SortedMap<String, u64>,
+    pub(crate) fingerprints: BTreeMap<String, u64>,
 }
 
 impl Journal {
@@ -50,7 +50,7 @@ impl Journal {
     }
 
     /// A stream or consumer that is new or different. An operator may have removed others.
-    pub(crate) fn changed<'a>(&self, found: &'a SortedMap<String, u64>) -> Option<&'a String> {
+    pub(crate) fn changed<'a>(&self, found: &'a BTreeMap<String, u64>) -> Option<&'a String> {
         found.iter().find(|(key, it)| self.fingerprints.get(*key) != Some(it)).map(|(key, _)| key)
     }
 }

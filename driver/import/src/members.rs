@@ -1,9 +1,9 @@
 //! Compares the servers of the old cluster with those of the new one.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use jetwake::ids::PeerId;
-use jetwake::sorted::SortedSet;
 use jetwake::wire::StorageType;
 use serde_json::{Value, json};
 
@@ -20,7 +20,7 @@ const STEP_DOWN_WAIT: Duration = Duration::from_secs(15);
 /// The first stream or consumer whose state may be only on the `absent` servers.
 ///
 /// Half of a group's servers share one with each of its quorums, so they have all that it has committed.
-pub(crate) fn needs(catalog: &Catalog, absent: &SortedSet<PeerId>) -> Option<String> {
+pub(crate) fn needs(catalog: &Catalog, absent: &BTreeSet<PeerId>) -> Option<String> {
     let lacks =
         |peers: &[PeerId]| peers.iter().filter(|it| absent.contains(it)).count() > peers.len() / 2;
     if lacks(&Vec::from_iter(catalog.peers.iter().copied())) {

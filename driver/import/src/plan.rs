@@ -3,10 +3,10 @@
 //! The most advanced meta log says what exists, so a server that missed a deletion brings nothing back.
 
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use jetwake::ids::{PeerId, Sequence};
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::wire::{ConsumerConfig, ConsumerState, RetentionPolicy, StorageType, StreamConfig};
 
 use crate::inventory::{Catalog, Definition, Inventory, Replica, StreamEntry, key};
@@ -14,7 +14,7 @@ use crate::positions::Doubt;
 use crate::{ImportError, LOG, Result};
 
 /// The inventories by the names of their servers.
-pub(crate) type Inventories<'a> = SortedMap<&'a str, &'a Inventory>;
+pub(crate) type Inventories<'a> = BTreeMap<&'a str, &'a Inventory>;
 
 /// The import of one stream.
 pub(crate) struct Job<'a> {
@@ -28,7 +28,7 @@ pub(crate) struct Job<'a> {
     pub(crate) doubts: &'a [Doubt],
     pub(crate) consumers: Vec<Chosen<'a>>,
     /// The messages of a work queue that its consumers have acknowledged.
-    pub(crate) finished: SortedSet<Sequence>,
+    pub(crate) finished: BTreeSet<Sequence>,
     /// The streams that must exist first, because they keep this one from removing messages.
     pub(crate) after: Vec<&'a str>,
 }
@@ -50,7 +50,7 @@ pub(crate) fn newest<'a>(all: &Inventories<'a>) -> Option<(&'a str, &'a Catalog)
 }
 
 /// Returns the jobs in the order in which they start, or all streams that cannot be imported.
-pub(crate) fn plan<'a>(all: &Inventories<'a>, retired: &SortedSet<PeerId>) -> Result<Vec<Job<'a>>> {
+pub(crate) fn plan<'a>(all: &Inventories<'a>, retired: &BTreeSet<PeerId>) -> Result<Vec<Job<'a>>> {
     let (jobs, faults) = plan_each(all, retired);
     if faults.is_empty() { Ok(jobs) } else { Err(ImportError(faults.join("\n"))) }
 }
@@ -58,7 +58,7 @@ pub(crate) fn plan<'a>(all: &Inventories<'a>, retired: &SortedSet<PeerId>) -> Re
 /// Like [`plan`], with the jobs of the other streams.
 pub(crate) fn plan_each<'a>(
     all: &Inventories<'a>,
-    retired: &SortedSet<PeerId>,
+    retired: &BTreeSet<PeerId>,
 ) -> (Vec<Job<'a>>, Vec<String>) {
     let (mut jobs, mut faults) = (Vec::new(), Vec::new());
     let Some((server, catalog)) = newest(all) else { return (jobs, faults) };
@@ -66,7 +66,7 @@ pub(crate) fn plan_each<'a>(
         let peers =
             stream.definition.peers.iter().filter(|it| !retired.contains(it)).copied().collect();
         let (messages, doubts, consumers, after) = Default::default();
-        let finished = SortedSet::new();
+        let finished = BTreeSet::new();
         let job = Job { key, stream, server, peers, messages, doubts, consumers, finished, after };
         match job.choose(all, catalog) {
             Ok(job) => jobs.extend(job),
@@ -75,7 +75,7 @@ pub(crate) fn plan_each<'a>(
     }
     let removes = |job: &Job| job.stream.definition.config.retention != RetentionPolicy::Limits;
     jobs.sort_by_cached_key(|it| (Reverse(depth(catalog, it.stream)), Reverse(it.messages)));
-    let mut copies = SortedMap::<String, Vec<&str>>::new();
+    let mut copies = BTreeMap::<String, Vec<&str>>::new();
     for job in &mut jobs {
         job.after = copies.remove(job.key).filter(|_| removes(job)).unwrap_or_default();
         for origin in origins(job.stream) {
@@ -94,7 +94,7 @@ fn origins(stream: &StreamEntry) -> impl Iterator<Item = String> {
 
 /// The length of the longest chain of a stream's origins. The limit ends a cycle.
 fn depth(catalog: &Catalog, stream: &StreamEntry) -> usize {
-    let first: SortedSet<_> = origins(stream).collect();
+    let first: BTreeSet<_> = origins(stream).collect();
     let levels = std::iter::successors(Some(first), |level| {
         Some(level.iter().filter_map(|it| catalog.streams.get(it)).flat_map(origins).collect())
     });

@@ -4,7 +4,8 @@
 //! of the stream's last message, and so skips what it had yet to copy. The import also counts the
 //! stream's sequences against the origin's messages, so it never skips more than nats-server does.
 
-use jetwake::sorted::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use jetwake::stream::header_field;
 use jetwake::subject::matches;
 use jetwake::wire::RetentionPolicy;
@@ -39,7 +40,7 @@ pub(crate) struct Doubt {
 }
 
 /// By the key of a stream and then by the source, the positions that were in doubt.
-pub(crate) type Positions = SortedMap<String, SortedMap<String, u64>>;
+pub(crate) type Positions = BTreeMap<String, BTreeMap<String, u64>>;
 
 impl Doubt {
     /// The job of the origin, unless that is a work queue, which has only the messages that were not copied.
@@ -51,7 +52,7 @@ impl Doubt {
 
     fn resolve(&self, origin: &Messages) -> Result<u64> {
         let (mut position, mut previous, mut left) = (self.after, self.after, self.copies);
-        let mut ids = SortedSet::new();
+        let mut ids = BTreeSet::new();
         origin.each::<ImportError>(|record| {
             let Some(record) = record.filter(|it| it.sequence > self.after) else { return Ok(()) };
             let removed = record.sequence - 1 - std::mem::replace(&mut previous, record.sequence);

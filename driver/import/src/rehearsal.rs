@@ -3,10 +3,10 @@
 //! It reads the whole store, plans, and restores every stream and consumer into a server in memory. That
 //! server gets no messages except the largest of a stream, so the rehearsal needs little memory.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jetwake::ids::PeerId;
-use jetwake::sorted::SortedSet;
 use jetwake::wire::StorageType;
 
 use crate::client::Dial;
@@ -144,7 +144,7 @@ impl Rehearsal {
     }
 
     fn restore(&mut self, scan: &Scan, server: &str, dial: &dyn Dial) {
-        let (mut jobs, faults) = plan_each(&[(server, &scan.inventory)].into(), &SortedSet::new());
+        let (mut jobs, faults) = plan_each(&[(server, &scan.inventory)].into(), &BTreeSet::new());
         self.obstacles.extend(faults.into_iter().map(|why| Obstacle::new(why, Some(REFUSED))));
         for job in &mut jobs {
             job.after.clear();

@@ -1,12 +1,12 @@
 //! Decides whether a start must import, and takes the import through its stages.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use jetwake::ids::PeerId;
-use jetwake::sorted::{SortedMap, SortedSet};
 
 use crate::client::{Client, Dial};
 use crate::copy::{Work, copy_all};
@@ -175,7 +175,7 @@ impl Import {
         let server = self.target.server.clone();
         if !store.is_clustered() {
             let scan = store.scan(store.catalog(&server)?);
-            let jobs = plan(&[(&*server, &scan.inventory)].into(), &SortedSet::new())?;
+            let jobs = plan(&[(&*server, &scan.inventory)].into(), &BTreeSet::new())?;
             return self.copy_share(jobs, 0, &scan, dial);
         }
         let mut members = Members::default();
@@ -294,7 +294,7 @@ fn gather(
     let own = jobs.iter().filter(|job| job.server == server);
     let origins =
         own.flat_map(|job| job.doubts.iter().filter_map(move |it| it.origin_in(job, jobs)));
-    let others: SortedSet<_> = origins.map(|job| job.server).filter(|it| *it != server).collect();
+    let others: BTreeSet<_> = origins.map(|job| job.server).filter(|it| *it != server).collect();
     let (mut peers, mut client, began) = (Peers::default(), Client::new(dial.dial(None)), now());
     while others.iter().any(|other| peers.positions(other, digest).is_none()) {
         if began.elapsed() >= POSITIONS_WAIT {
@@ -309,7 +309,7 @@ fn gather(
     Ok(Some(positions))
 }
 
-fn names(peers: &SortedSet<PeerId>) -> Vec<String> {
+fn names(peers: &BTreeSet<PeerId>) -> Vec<String> {
     peers.iter().map(PeerId::to_string).collect()
 }
 
@@ -331,7 +331,7 @@ fn scan_aloud(
 }
 
 /// The journal of an import that has not begun.
-pub(crate) fn fresh_journal(target: &Target, fingerprints: SortedMap<String, u64>) -> Journal {
+pub(crate) fn fresh_journal(target: &Target, fingerprints: BTreeMap<String, u64>) -> Journal {
     Journal {
         stage: Stage::Begun,
         id: std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64,
@@ -390,7 +390,7 @@ pub(crate) fn resume(target: &Target, old: Journal, fresh: Journal) -> Result<Re
 enum Step<'a> {
     Wait(String),
     /// Go on without these servers, if the new cluster does.
-    Retire(SortedSet<PeerId>),
+    Retire(BTreeSet<PeerId>),
     Fail(ImportError),
     /// Read this server's replicas with another one's catalog.
     Borrow(&'a Catalog),
@@ -413,7 +413,7 @@ fn next_step<'a>(peers: &'a Peers, server: &str) -> Step<'a> {
     let has_told = |peer: &&Peer| peer.inventory.is_some() || peer.status.stage.is_none();
     let present: Vec<_> = peers.values().filter(has_told).map(|it| &it.status.server).collect();
     let is_absent = |id: &&PeerId| present.iter().all(|name| PeerId::from_name(name) != **id);
-    let absent: SortedSet<_> =
+    let absent: BTreeSet<_> =
         catalog.peers.difference(&retired).filter(is_absent).copied().collect();
     if !absent.is_empty() {
         let Some(needy) = needs(catalog, &absent.iter().chain(&retired).copied().collect()) else {

@@ -18,7 +18,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use jetwake::ids::PeerId;
-use jetwake::sorted::SortedMap;
 use jetwake::wire::RetentionPolicy;
 use jetwake::wire::api_level::{API_LEVEL, REQUIRED_LEVEL};
 use jetwake::wire::file_store::Checksum;
@@ -42,7 +41,7 @@ const SPACE_DIVISOR: u64 = 4;
 pub struct Store {
     pub(crate) root: PathBuf,
     /// The directory of each stream, by its key.
-    streams: SortedMap<String, PathBuf>,
+    streams: BTreeMap<String, PathBuf>,
     /// The directory of the Raft groups, if the server was in a cluster.
     pub(crate) groups: Option<PathBuf>,
     keys: StoreKeys,
@@ -64,7 +63,7 @@ pub struct Summary {
 #[derive(Default)]
 pub(crate) struct Scan {
     pub(crate) inventory: Inventory,
-    pub(crate) messages: SortedMap<String, Messages>,
+    pub(crate) messages: BTreeMap<String, Messages>,
 }
 
 impl Store {
@@ -74,7 +73,7 @@ impl Store {
     /// A directory cannot be read.
     pub fn open(store_dir: &Path) -> Result<Option<Self>> {
         let root = store_dir.join("jetstream");
-        let (mut streams, mut metas) = (SortedMap::new(), Vec::new());
+        let (mut streams, mut metas) = (BTreeMap::new(), Vec::new());
         for account in if root.is_dir() { directories(&root)? } else { Vec::new() } {
             for dir in directories(&account.join("streams"))? {
                 streams.insert(key(&name(&account), &name(&dir)), dir);
@@ -153,8 +152,8 @@ impl Store {
 
     /// For each stream and consumer, a number that changes when nats-server uses it, but not when
     /// its files are copied.
-    pub(crate) fn fingerprints(&self) -> Result<SortedMap<String, u64>> {
-        let (checksum, mut all) = (Checksum::keyed(""), SortedMap::new());
+    pub(crate) fn fingerprints(&self) -> Result<BTreeMap<String, u64>> {
+        let (checksum, mut all) = (Checksum::keyed(""), BTreeMap::new());
         let mut add = |key: String, dir: &Path, state: &[u8]| {
             let config = read(&dir.join("meta.inf"), MAX_STATE)?.unwrap_or_default();
             all.insert(key, checksum.of(&[&config, state]));
@@ -214,7 +213,7 @@ impl Store {
     /// Reads the replicas of a catalog's streams. A replica's fault is kept, since another may be intact.
     pub(crate) fn scan(&self, catalog: Catalog) -> Scan {
         let group = |name: &str| Some(self.groups.as_ref()?.join(name)).filter(|it| it.is_dir());
-        let (mut held, mut messages, mut pace) = (SortedMap::new(), SortedMap::new(), Pace::new());
+        let (mut held, mut messages, mut pace) = (BTreeMap::new(), BTreeMap::new(), Pace::new());
         for (done, (key, dir)) in self.streams.iter().enumerate() {
             if pace.is_due() {
                 tracing::info!(target: LOG, "checked {done} of {} streams", self.streams.len());
@@ -270,7 +269,7 @@ impl Store {
         }
         let mut file = file.ok_or("meta.inf is missing").at(dir)?;
         file.config.num_replicas = 1;
-        let mut consumers = SortedMap::new();
+        let mut consumers = BTreeMap::new();
         for own in directories(&dir.join("obs"))? {
             match MetaFile::of_consumer(&own, &name(dir), &self.keys) {
                 Ok(Some(mut file)) => {

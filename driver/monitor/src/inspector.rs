@@ -18,8 +18,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::answers::{Answers, Reservation};
-use super::jetstream::{JetStreamSample, is_set, shows_accounts, text};
 use super::common::Common;
+use super::jetstream::{JetStreamSample, is_set, shows_accounts, text};
 use super::process::Process;
 use super::raftz::raftz;
 use super::system::now;

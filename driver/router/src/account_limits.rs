@@ -4,8 +4,9 @@
 //! newest. If there are too many, the server with the newest closes it. That happens when a limit is lowered,
 //! and when two servers have admitted the last client at once.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use jetwake::Time;
-use jetwake::sorted::{SortedMap, SortedSet};
 
 use crate::accounts::Space;
 use crate::connections::Connections;
@@ -42,7 +43,7 @@ pub(crate) struct ConnectionCount {
 struct Limited {
     limit: usize,
     /// This server's connections, by their starts and numbers.
-    here: SortedSet<(Time, u64, ConnectionId)>,
+    here: BTreeSet<(Time, u64, ConnectionId)>,
 }
 
 impl Limited {
@@ -61,9 +62,9 @@ pub(crate) struct Consequences {
 
 #[derive(Debug, Default)]
 pub(crate) struct AccountLimits {
-    limited: SortedMap<Category, Limited>,
+    limited: BTreeMap<Category, Limited>,
     /// The connections behind each route, unless there are none.
-    elsewhere: SortedMap<(Category, ConnectionId), ConnectionCount>,
+    elsewhere: BTreeMap<(Category, ConnectionId), ConnectionCount>,
 }
 
 impl AccountLimits {
@@ -141,7 +142,7 @@ impl AccountLimits {
     pub(crate) fn replace(
         &mut self,
         kind: Kind,
-        limits: &SortedMap<Space, usize>,
+        limits: &BTreeMap<Space, usize>,
         connections: &Connections,
     ) -> Consequences {
         let mut consequences = Consequences::default();
@@ -155,7 +156,7 @@ impl AccountLimits {
         for (&space, &limit) in limits {
             let category = Category { space, kind };
             if self.limited.get(&category).is_none_or(|known| known.limit != limit) {
-                self.limited.insert(category, Limited { limit, here: SortedSet::new() });
+                self.limited.insert(category, Limited { limit, here: BTreeSet::new() });
                 changed.push(category);
             }
         }

@@ -1,6 +1,6 @@
 //! The accounts that a router knows. An account keeps its space for as long as the router runs.
 
-use jetwake::sorted::SortedMap;
+use std::collections::BTreeMap;
 
 use crate::account_limits::Kind;
 use crate::{Identity, Traffic};
@@ -66,7 +66,7 @@ struct Account {
 pub(crate) struct Accounts {
     /// By the numbers of their spaces.
     all: Vec<Account>,
-    spaces: SortedMap<String, u32>,
+    spaces: BTreeMap<String, u32>,
     /// The space of each account that the node serves, by its number there.
     served: Vec<Space>,
     /// The name of the system account in the configuration.
@@ -85,7 +85,7 @@ impl Accounts {
         };
         Self {
             all: vec![global],
-            spaces: SortedMap::new(),
+            spaces: BTreeMap::new(),
             served: vec![Space::GLOBAL],
             system_name: None,
             system_usage: Usage::default(),

@@ -8,13 +8,12 @@ mod congestion;
 mod info;
 mod routes;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::{replace, take};
 use std::ops::{Index, IndexMut};
 
 use jetwake::Time;
 use jetwake::ledger::Part;
-use jetwake::sorted::{SortedMap, SortedSet};
 use slab::Slab;
 
 pub(crate) use self::clients::{EXPIRED, Log, TOO_MANY_CLIENTS};
@@ -45,19 +44,19 @@ pub(crate) struct Connections {
     all: Slab<Connection>,
     last_number: u64,
     /// The open route to each other node.
-    routes: SortedMap<String, ConnectionId>,
+    routes: BTreeMap<String, ConnectionId>,
     /// The last one that was sent.
     barrier: Barrier,
     /// The leaf connections, including those in their handshake.
     leaf_sockets: usize,
     limits: Limits,
     now: Time,
-    timers: SortedSet<(Time, ConnectionId)>,
+    timers: BTreeSet<(Time, ConnectionId)>,
     /// Those that need the driver.
     ready: VecDeque<ConnectionId>,
     /// Those that are closed, and still have subscriptions.
     closed: Vec<ConnectionId>,
-    stalled: SortedSet<(Wait, ConnectionId)>,
+    stalled: BTreeSet<(Wait, ConnectionId)>,
     /// The accounts whose JetStream has added far too much to a route.
     overflows: Vec<(Space, ConnectionId)>,
     intake: Intake,

@@ -7,14 +7,13 @@
 //! Invariant: every request gets a response. One for a client that is gone, or for a server that is
 //! silent or no longer full, gets it at once.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
 use std::time::Duration;
 
 use bytes::Bytes;
 use jetwake::Time;
 use jetwake::ledger::{Ledger, Part, Stage};
-use jetwake::sorted::{SortedMap, SortedSet};
 use slab::Slab;
 
 use crate::accounts::Space;
@@ -68,12 +67,12 @@ pub(crate) enum Reader {
 pub(crate) struct Credits {
     /// The local clients that wait, in the order of their turns, and the requests for each.
     line: VecDeque<ConnectionId>,
-    asks: SortedMap<ConnectionId, VecDeque<Ask>>,
+    asks: BTreeMap<ConnectionId, VecDeque<Ask>>,
     waiting: usize,
     /// The credits whose messages have not come: their bytes, and the end of their validity.
-    granted: SortedMap<ConnectionId, (u64, Time)>,
+    granted: BTreeMap<ConnectionId, (u64, Time)>,
     /// The local node's requests that wait at another server.
-    forwarded: SortedSet<(ConnectionId, Space, Bytes)>,
+    forwarded: BTreeSet<(ConnectionId, Space, Bytes)>,
     /// The requests to respond to.
     ready: VecDeque<Ask>,
     is_due: bool,

@@ -3,10 +3,9 @@
 //! Invariant: the node takes each sender's messages in order. A get passes only if its sender has no
 //! message in the main queue, and no message passes a get.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use jetwake::event::ClientEvent;
-use jetwake::sorted::SortedMap;
 
 use crate::ConnectionId;
 
@@ -36,7 +35,7 @@ pub(crate) struct GetLane {
     queued: u64,
     taken: u64,
     /// The value of `queued` after each sender's last message.
-    last: SortedMap<Option<ConnectionId>, u64>,
+    last: BTreeMap<Option<ConnectionId>, u64>,
 }
 
 impl GetLane {

@@ -3,10 +3,10 @@
 //! Invariant: JetStream gets each kept message at most once, and in its sender's order. Clients that
 //! subscribe to its subject get it without delay. Only the rest of an atomic batch that has begun passes.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::stream::header_field;
 use jetwake::subject::is_valid_filter;
 use jetwake::{FilterTree, Time};
@@ -28,7 +28,7 @@ struct Hold {
     until: Time,
     messages: Vec<Held>,
     /// The ids of the atomic batches that begin among those messages.
-    batches: SortedSet<Bytes>,
+    batches: BTreeSet<Bytes>,
 }
 
 /// The number of a hold. Numbers are in the order of the holds' beginnings, and so of their deadlines.
@@ -38,15 +38,15 @@ pub(crate) struct HoldNumber(u64);
 /// The holds of all servers' leaders.
 #[derive(Debug, Default)]
 pub(crate) struct Holds {
-    all: SortedMap<HoldNumber, Hold>,
+    all: BTreeMap<HoldNumber, Hold>,
     last_number: HoldNumber,
-    numbers: SortedMap<(Space, Bytes), HoldNumber>,
+    numbers: BTreeMap<(Space, Bytes), HoldNumber>,
     /// The holds for each subject filter.
-    filters: SortedMap<Space, FilterTree<SortedSet<HoldNumber>>>,
+    filters: BTreeMap<Space, FilterTree<BTreeSet<HoldNumber>>>,
     /// The local node's holds that it does not know as begun everywhere, oldest first.
     unconfirmed: Vec<(Barrier, Space, String)>,
     /// The released messages that wait for the check of their sender's login.
-    undecided: SortedMap<ConnectionKey, Vec<Held>>,
+    undecided: BTreeMap<ConnectionKey, Vec<Held>>,
     bytes: usize,
 }
 

@@ -1,11 +1,11 @@
 //! The [imports and mappings](crate::Sharing) that a router applies, by the accounts that they concern.
 
+use std::collections::BTreeMap;
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use jetwake::FilterTree;
-use jetwake::sorted::SortedMap;
 use jetwake::subject::{collide, is_subset, matches};
 
 use crate::accounts::{Accounts, Space};
@@ -98,7 +98,7 @@ struct Member {
 #[derive(Debug, Default)]
 pub(crate) struct Imports {
     bridges: Vec<Bridge>,
-    members: SortedMap<Space, Member>,
+    members: BTreeMap<Space, Member>,
 }
 
 impl Imports {

@@ -7,12 +7,12 @@
 //! Invariant: no client can keep a turn. After [`TURN`] it goes on without one, unless it waits for
 //! the local node, which pauses only for a limited time.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
 use std::time::Duration;
 
 use jetwake::Time;
 use jetwake::ledger::{Ledger, Part};
-use jetwake::sorted::{SortedMap, SortedSet};
 use slab::Slab;
 
 use crate::Limits;
@@ -60,15 +60,15 @@ impl Turn {
 #[derive(Debug, Default)]
 struct Line {
     running_bytes: usize,
-    waiting: SortedMap<u64, ConnectionId>,
+    waiting: BTreeMap<u64, ConnectionId>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Intake {
-    lines: SortedMap<LineId, Line>,
+    lines: BTreeMap<LineId, Line>,
     /// The lines in which a turn may be able to start.
     changed: Vec<LineId>,
-    ends: SortedSet<(Time, ConnectionId)>,
+    ends: BTreeSet<(Time, ConnectionId)>,
     last_key: u64,
 }
 

@@ -17,12 +17,11 @@ mod interest;
 mod protocol;
 pub(crate) mod refusals;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use jetwake::Time;
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::stream::header_field;
 use serde_json::Value;
 
@@ -144,9 +143,9 @@ pub struct Leaf {
     unwanted: Vec<String>,
     pub(crate) border: Border,
     /// The entries in which the other side has subscribers.
-    pub(crate) entries: SortedSet<usize>,
+    pub(crate) entries: BTreeSet<usize>,
     /// The subjects and queue groups that the other side knows of, with their weights.
-    pub(crate) announced: SortedMap<(Bytes, Bytes), u32>,
+    pub(crate) announced: BTreeMap<(Bytes, Bytes), u32>,
     /// The time at which the driver last completed a write.
     pub(crate) written_at: Time,
 }

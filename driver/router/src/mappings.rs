@@ -1,8 +1,9 @@
 //! An account's subject mappings. Upstream: `AddWeightedMappings` and `selectMappedSubject` in `accounts.go`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use jetwake::FilterTree;
 use jetwake::random::Random;
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::subject_transform::Transform;
 
 use crate::sharing::{Mapping, check_subject};
@@ -21,7 +22,7 @@ pub(crate) struct Mappings {
 struct Rule {
     source: String,
     /// The destinations in each cluster. Those without one are under the empty name.
-    clusters: SortedMap<String, Vec<(u8, Transform)>>,
+    clusters: BTreeMap<String, Vec<(u8, Transform)>>,
     /// Whether the weight that no destination has is dropped, and does not keep its subject.
     drops_rest: bool,
 }
@@ -39,7 +40,7 @@ pub(crate) enum Mapped {
 impl Rule {
     fn new(Mapping { source, destinations }: &Mapping) -> Result<Self, String> {
         check_subject(source)?;
-        let (mut clusters, mut seen) = (SortedMap::<_, Vec<_>>::new(), SortedSet::new());
+        let (mut clusters, mut seen) = (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());
         for destination in destinations {
             let subject = &destination.subject;
             if !seen.insert(subject) {

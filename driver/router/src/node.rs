@@ -1,12 +1,11 @@
 //! The events that wait for the local node's JetStream, in one queue for each account.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::mem::{replace, take};
 
 use bytes::{Bytes, BytesMut};
 use jetwake::event::{ClientEvent, ClientMessage};
 use jetwake::ledger::Part;
-use jetwake::sorted::SortedSet;
 
 use crate::accounts::{Accounts, Space};
 use crate::connection::ConnectionId;
@@ -32,7 +31,7 @@ pub(crate) struct NodeQueue {
     alerts: VecDeque<ClientEvent>,
     gets: GetLane,
     /// The routes that must drain before the node gets more than alerts.
-    pub(crate) held_by: SortedSet<ConnectionId>,
+    pub(crate) held_by: BTreeSet<ConnectionId>,
     /// Whether the queue has reached its mark, and has not fallen to half of that since.
     is_full: bool,
     /// Whether the other nodes know the queue as full.
@@ -120,7 +119,7 @@ pub(crate) struct NodeQueues {
     /// The queue of each account that has JetStream, by its number.
     queues: Vec<NodeQueue>,
     /// The numbers of those that have events.
-    busy: SortedSet<u32>,
+    busy: BTreeSet<u32>,
     /// Whether a node takes the events.
     pub(crate) has_node: bool,
     /// Whether the node has ended its subscriptions for good.
@@ -130,7 +129,7 @@ pub(crate) struct NodeQueues {
 impl NodeQueues {
     pub(crate) fn new() -> Self {
         let queues = vec![NodeQueue::default()];
-        Self { queues, busy: SortedSet::new(), has_node: true, is_withdrawn: false }
+        Self { queues, busy: BTreeSet::new(), has_node: true, is_withdrawn: false }
     }
 
     /// Adds the queue of the account with the next number.

@@ -2,11 +2,10 @@
 //!
 //! Invariant: a shared payload counts once, until the last connection has written or dropped it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 
 use bytes::Bytes;
-use jetwake::sorted::SortedMap;
 
 /// The size from which a payload is shared instead of copied.
 pub(crate) const SHARED_FROM: usize = 4096;
@@ -20,7 +19,7 @@ type PayloadId = (usize, usize);
 #[derive(Debug, Default)]
 pub(crate) struct Payloads {
     /// Each entry keeps its address in use.
-    all: SortedMap<PayloadId, (Bytes, usize)>,
+    all: BTreeMap<PayloadId, (Bytes, usize)>,
     pub(crate) bytes: usize,
 }
 

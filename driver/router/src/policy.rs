@@ -2,10 +2,10 @@
 //!
 //! Upstream: `canSubscribe`, `checkDenySub` and `pubAllowed` in `client.go`.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use jetwake::FilterTree;
-use jetwake::sorted::SortedMap;
 use jetwake::subject::{is_subset, matches};
 
 use crate::access::User;
@@ -130,7 +130,7 @@ impl Policy {
 /// that address in use.
 #[derive(Debug, Default)]
 pub(crate) struct Policies {
-    known: SortedMap<usize, Weak<Policy>>,
+    known: BTreeMap<usize, Weak<Policy>>,
     prune_at: usize,
 }
 

@@ -4,10 +4,10 @@
 //! clients await the messages of their pulls on other servers. The successor has every router end those pulls, and
 //! their clients pull again at once instead of waiting for a missed heartbeat.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jetwake::Time;
-use jetwake::sorted::SortedMap;
 
 use crate::accounts::Space;
 use crate::connection::ConnectionKey;
@@ -33,12 +33,12 @@ pub(crate) struct Pull {
 }
 
 /// The pulls of one consumer, by the numbers of their connections.
-type OfConsumer = SortedMap<u64, Pull>;
+type OfConsumer = BTreeMap<u64, Pull>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Pulls {
     /// By their subjects.
-    all: SortedMap<Space, SortedMap<Box<[u8]>, OfConsumer>>,
+    all: BTreeMap<Space, BTreeMap<Box<[u8]>, OfConsumer>>,
     bytes: usize,
     prune_at: Option<Time>,
 }

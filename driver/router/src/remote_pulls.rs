@@ -5,11 +5,11 @@
 //! a connection of the same user that may no longer make them. A pull that may no longer leave has *ended* for all
 //! users. A new pull with the same subject and inbox replaces the old one.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use jetwake::Time;
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::wire::PullRequest;
 
 use crate::Client;
@@ -151,7 +151,7 @@ impl RemotePull {
 
 #[derive(Debug, Default)]
 pub(crate) struct RemotePulls {
-    by_inbox: SortedMap<Bytes, Vec<RemotePull>>,
+    by_inbox: BTreeMap<Bytes, Vec<RemotePull>>,
     bytes: usize,
     last_serial: u64,
     prune_at: Option<Time>,
@@ -256,7 +256,7 @@ impl RemotePulls {
         }
         ranked.sort_unstable();
         ranked.truncate(ranked.len().div_ceil(4));
-        let forgotten = SortedSet::from_iter(ranked.into_iter().map(|(_, serial)| serial));
+        let forgotten = BTreeSet::from_iter(ranked.into_iter().map(|(_, serial)| serial));
         self.retain(|pull| !forgotten.contains(&pull.serial));
     }
 

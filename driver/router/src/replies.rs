@@ -7,12 +7,12 @@
 //! Invariant: a message enters the requester's account only from the account that got the request, with the
 //! id's secret, as often and as long as the export allows, and while the requester has the right to ask.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use jetwake::Time;
 use jetwake::random::Random;
-use jetwake::sorted::SortedMap;
 use jetwake::subject::matches;
 
 use crate::ConnectionId;
@@ -89,10 +89,10 @@ impl OpenRequest {
 /// The open requests of one account, by their serial numbers.
 #[derive(Debug, Default)]
 struct OfAccount {
-    requests: SortedMap<u64, OpenRequest>,
-    pulls: SortedMap<u64, OpenRequest>,
+    requests: BTreeMap<u64, OpenRequest>,
+    pulls: BTreeMap<u64, OpenRequest>,
     /// The last pull with each [key](OpenRequest::pull_key).
-    inboxes: SortedMap<(Bytes, Space, Bytes), RequestId>,
+    inboxes: BTreeMap<(Bytes, Space, Bytes), RequestId>,
     bytes: usize,
 }
 
@@ -120,7 +120,7 @@ pub(crate) struct Replies {
     random: Random,
     /// `_R_.<server>`. The pulls have a `P` after it.
     prefix: Vec<u8>,
-    open: SortedMap<Space, OfAccount>,
+    open: BTreeMap<Space, OfAccount>,
     last_serial: u64,
     bytes: usize,
     sweep_at: Option<Time>,
@@ -130,7 +130,7 @@ impl Replies {
     pub(crate) fn new(seed: u64) -> Self {
         let mut random = Random::new(Random::salt(seed, "replies"));
         let prefix = [SERVICE_REPLY, format!("{:010x}", random.bits() >> 24).as_bytes()].concat();
-        Self { random, prefix, open: SortedMap::new(), last_serial: 0, bytes: 0, sweep_at: None }
+        Self { random, prefix, open: BTreeMap::new(), last_serial: 0, bytes: 0, sweep_at: None }
     }
 
     pub(crate) const fn bytes(&self) -> u64 {

@@ -1,9 +1,9 @@
 //! The reply subjects of the messages that one connection has received, as far as its responses depend on them.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jetwake::Time;
-use jetwake::sorted::SortedMap;
 
 use crate::policy::Policy;
 use crate::subjects::without_gateway;
@@ -19,9 +19,9 @@ type Prefixed = (Time, Box<[u8]>);
 #[derive(Debug, Default)]
 pub(crate) struct Responses {
     /// The expiry and the remaining uses of each subject that only `allow_responses` permits.
-    permitted: SortedMap<Box<[u8]>, (Time, u64)>,
+    permitted: BTreeMap<Box<[u8]>, (Time, u64)>,
     /// The subjects that the client has seen without a gateway's prefix.
-    of_gateways: SortedMap<Box<[u8]>, Prefixed>,
+    of_gateways: BTreeMap<Box<[u8]>, Prefixed>,
     prune_at: usize,
     bytes: usize,
 }

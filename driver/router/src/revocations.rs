@@ -3,11 +3,11 @@
 //! Only a client's own server can revoke its number. So the others end all pulls of a server that is unreachable
 //! while the users change, and a new route carries the revocations that the other server may have missed.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use jetwake::Time;
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::stream::header_field;
 use jetwake::subject::PULLER;
 
@@ -34,14 +34,14 @@ pub(crate) fn puller_of(header: &[u8]) -> Option<u64> {
 #[derive(Debug, Default)]
 pub(crate) struct Revocations {
     /// Each number with its account, and the time of its revocation.
-    recent: SortedMap<u64, (Space, Time)>,
+    recent: BTreeMap<u64, (Space, Time)>,
     prune_at: Option<Time>,
     /// The IDs of the servers whose routes have ended, each with the time of that.
-    absent: SortedMap<String, Time>,
+    absent: BTreeMap<String, Time>,
     /// The last time at which the users may have changed.
     checked: Option<Time>,
     /// The accounts in which the local node has got a pull from another server.
-    routed: SortedSet<Space>,
+    routed: BTreeSet<Space>,
 }
 
 impl Revocations {

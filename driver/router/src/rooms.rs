@@ -7,12 +7,12 @@
 //!
 //! Invariant: a node that has used up its room, or has lost it, gets a new one once no node is full.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
 
 use jetwake::event::ClientEvent;
 use jetwake::ids::ByteCount;
 use jetwake::ledger::{Ledger, Part};
-use jetwake::sorted::{SortedMap, SortedSet};
 
 use crate::ConnectionId;
 use crate::accounts::Space;
@@ -38,9 +38,9 @@ struct Account {
     /// Whether the other nodes know it as full here.
     is_full: bool,
     /// The routes to the nodes on which it is full.
-    full_routes: SortedSet<ConnectionId>,
+    full_routes: BTreeSet<ConnectionId>,
     /// The congested routes that have its deliveries.
-    filled_routes: SortedSet<ConnectionId>,
+    filled_routes: BTreeSet<ConnectionId>,
     grant: Grant,
 }
 
@@ -53,11 +53,11 @@ pub(crate) enum News {
 
 #[derive(Debug, Default)]
 pub(crate) struct Rooms {
-    accounts: SortedMap<Space, Account>,
+    accounts: BTreeMap<Space, Account>,
     /// The number of accounts that have unwritten bytes.
     readers: u64,
     /// The accounts that may have news.
-    changed: SortedSet<Space>,
+    changed: BTreeSet<Space>,
 }
 
 impl Account {

@@ -3,9 +3,8 @@
 //! A route never drops a frame. If it cannot keep up, it is closed, both sides forget each other's
 //! subscriptions, and the next route begins with all of them.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
-
-use jetwake::sorted::SortedSet;
 
 use crate::Identity;
 use crate::accounts::Space;
@@ -51,9 +50,9 @@ pub(crate) struct Route {
     pub(crate) id: Option<String>,
     pub(crate) addresses: Addresses<String>,
     /// The entries in which the other node has subscribers.
-    pub(crate) entries: SortedSet<usize>,
+    pub(crate) entries: BTreeSet<usize>,
     /// The accounts of which the other node's JetStream takes no more for now.
-    pub(crate) full: SortedSet<Space>,
+    pub(crate) full: BTreeSet<Space>,
     pub(crate) excess: Excess,
     /// The last barrier that the other node has passed, if it knows barriers.
     pub(crate) confirmed: Option<u64>,

@@ -5,11 +5,10 @@
 mod cycles;
 pub(crate) mod rename;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use jetwake::sorted::SortedSet;
 use jetwake::subject::{collide, is_subset, is_valid_filter};
 
 use self::rename::Rename;
@@ -244,7 +243,7 @@ impl Sharing {
             for (position, export) in subjects.exports.iter().enumerate() {
                 export.check(accounts).unwrap_or_else(|why| fail("exports", position, why));
             }
-            let mut seen = SortedSet::new();
+            let mut seen = BTreeSet::new();
             for (position, import) in subjects.imports.iter().enumerate() {
                 match Grant::new(name, position, import, accounts, system_account) {
                     Err(why) => fail("imports", position, why),

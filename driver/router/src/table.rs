@@ -1,9 +1,9 @@
 //! The subscriptions of the whole cluster, by subject and queue group.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::{FilterTree, Time};
 use slab::Slab;
 
@@ -156,7 +156,7 @@ impl Subscription {
 #[derive(Debug, Default)]
 struct Queues {
     plain: Option<usize>,
-    groups: SortedMap<Bytes, usize>,
+    groups: BTreeMap<Bytes, usize>,
 }
 
 #[derive(Debug, Default)]
@@ -167,11 +167,11 @@ pub(crate) struct Table {
     pub(crate) spent: Vec<usize>,
     pub(crate) orphans: Vec<Orphan>,
     /// The entries that the node or the routes know as congested.
-    pub(crate) congested: SortedSet<usize>,
+    pub(crate) congested: BTreeSet<usize>,
     /// The entries whose congestion a message may have changed.
     pub(crate) to_review: Vec<usize>,
     /// The filters of each space. The value of a filter indexes `queues`.
-    filters: SortedMap<Space, FilterTree<usize>>,
+    filters: BTreeMap<Space, FilterTree<usize>>,
     queues: Slab<Queues>,
     /// The memory of the filters and the keys.
     heap: u64,

@@ -3,11 +3,10 @@
 //! Each server publishes one event. If its JetStream receives the message, the router waits for the
 //! stream's verdict and includes it. Upstream: `msgtrace.go`.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use jetwake::Time;
-use jetwake::sorted::SortedMap;
 use jetwake::stream::header_field;
 use jetwake::subject::{TICKET, is_valid_publish};
 use jetwake::wire::GoTime;
@@ -200,7 +199,7 @@ impl Traces {
         let Some(TraceOptions { destination, is_dry_run }) = options else { return };
         let lines = text(message.header);
         let hop = text(hop);
-        let mut header = SortedMap::<_, Vec<_>>::new();
+        let mut header = BTreeMap::<_, Vec<_>>::new();
         for (name, value) in lines.lines().skip(1).filter_map(|line| line.split_once(':')) {
             header.entry(name).or_default().push(value.trim());
         }

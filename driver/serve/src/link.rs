@@ -1,5 +1,6 @@
 //! The end of the router that the node's event loop uses.
 
+use std::collections::BTreeMap;
 use std::mem::{replace, take};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -9,7 +10,6 @@ use std::time::Duration;
 use jetwake::command::ClientCommand;
 use jetwake::event::ClientEvent;
 use jetwake::options::ClientOptions;
-use jetwake::sorted::SortedMap;
 use jetwake_net::transport::LocalClients;
 use jetwake_router::Router;
 use jetwake_tokio::memory_budget::MemoryBudget;
@@ -50,7 +50,7 @@ pub(crate) struct Link {
 #[derive(Debug)]
 struct Pauses {
     max_backlog: u64,
-    ends: SortedMap<u32, Pin<Box<Sleep>>>,
+    ends: BTreeMap<u32, Pin<Box<Sleep>>>,
 }
 
 /// Whether an account's next event is one that the node takes during a pause.
@@ -93,7 +93,7 @@ impl Pauses {
 pub(crate) struct Waiting {
     pub(crate) waker: Waker,
     /// The accounts whose messages it does not take now, each with whether it takes their gets.
-    paused: SortedMap<u32, bool>,
+    paused: BTreeMap<u32, bool>,
 }
 
 impl Waiting {
@@ -112,7 +112,7 @@ impl Link {
         let names = shared.with(|state| state.router.identity().accounts.clone());
         let max_backlog =
             MemoryBudget::fit_queue(budget, MAX_BACKLOG * REFUSAL_FACTOR) / REFUSAL_FACTOR;
-        let pauses = Pauses { max_backlog, ends: SortedMap::new() };
+        let pauses = Pauses { max_backlog, ends: BTreeMap::new() };
         let (connected, has_taken, commands) = Default::default();
         Self { shared, options, names, connected, pauses, has_taken, commands }
     }
@@ -223,7 +223,7 @@ mod tests {
         let client = router.accept(Time::ZERO, None, String::new());
         let input = format!("PUB s 1000\r\n{}\r\n", "x".repeat(1000)).repeat(20);
         router.receive(Time::ZERO, client, input.as_bytes());
-        let mut pauses = Pauses { max_backlog: 5000, ends: SortedMap::new() };
+        let mut pauses = Pauses { max_backlog: 5000, ends: BTreeMap::new() };
         assert_eq!([0, 3000].map(|backlog| pauses.take(&mut router, 0, backlog).count()), [5, 2]);
     }
 
@@ -237,7 +237,7 @@ mod tests {
             let input = format!("{first}PUB $JS.API.DIRECT.GET.S.s r 0\r\n\r\n");
             router.receive(Time::ZERO, client, input.as_bytes());
         }
-        let mut pauses = Pauses { max_backlog: 5000, ends: SortedMap::new() };
+        let mut pauses = Pauses { max_backlog: 5000, ends: BTreeMap::new() };
         let taken = [10_000, 5000, 0].map(|backlog| pauses.take(&mut router, 0, backlog).count());
         assert_eq!(taken, [0, 1, 3]);
     }

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use jetwake::Time;
-use jetwake::sorted::SortedMap;
 use jetwake_auth::{ConnectOptions, Verifier};
 use jetwake_net::randomness;
 use jetwake_router::{Connect, Role, User};
@@ -33,7 +32,7 @@ pub(crate) struct Gate {
     /// A login has no user if it is not valid at this listener.
     logins: Vec<(Credentials, Option<Arc<User>>)>,
     /// The position of each login by its name or nkey. A token has the empty name.
-    positions: SortedMap<String, usize>,
+    positions: BTreeMap<String, usize>,
     has_keys: bool,
     has_passwords: bool,
     /// The logins by their names, if a client's certificate selects its user.

@@ -1,8 +1,8 @@
 //! Verifies passwords, tokens and signatures, without occupying a thread that serves clients.
 
+use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use jetwake::sorted::SortedSet;
 use jetwake_auth::{KeyKind, PublicKey};
 use ring::digest::{SHA256, digest};
 use tokio::sync::Semaphore;
@@ -33,10 +33,10 @@ pub(crate) enum Claim {
 /// The digests of the secrets that have matched a bcrypt hash, each taken together with that hash.
 /// Further logins and reloads then need not compute it.
 #[derive(Default)]
-pub(crate) struct Verified(Mutex<SortedSet<Vec<u8>>>);
+pub(crate) struct Verified(Mutex<BTreeSet<Vec<u8>>>);
 
 impl Verified {
-    fn digests(&self) -> MutexGuard<'_, SortedSet<Vec<u8>>> {
+    fn digests(&self) -> MutexGuard<'_, BTreeSet<Vec<u8>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

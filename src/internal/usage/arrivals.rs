@@ -4,8 +4,8 @@
 //! Only streams near a limit are counted, so that other publishes skip this work.
 
 use super::{AccountNumber, Stored, replace_part};
-use crate::limits::Limits;
 use crate::common::Common;
+use crate::limits::Limits;
 use crate::sorted::SortedMap;
 
 /// A limit is near if it leaves less room than this.

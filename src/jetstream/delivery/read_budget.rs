@@ -10,8 +10,8 @@ use alloc::collections::VecDeque;
 
 use crate::ids::GroupId;
 use crate::internal::allowances::Allowances;
-use crate::internal::outbox::Outbox;
 use crate::internal::common::Common;
+use crate::internal::outbox::Outbox;
 
 /// The bytes from which memory is scarce without a budget.
 const UNBUDGETED: u64 = 64 << 20;

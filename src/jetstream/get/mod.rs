@@ -483,7 +483,8 @@ impl Gets {
                 Some(StateMachine::Stream(stream)) if stream.is_current() && !awaits => {
                     let index = stream.index();
                     let size = |at: &Sequence| index.max_size_of(*at).map_or(0, u64::from);
-                    let selected = groups.common.work.search(groups.now, |it| get.select(index, it));
+                    let selected =
+                        groups.common.work.search(groups.now, |it| get.select(index, it));
                     selected.map(|sequences| {
                         let first = sequences.first().map_or(0, size);
                         let bytes = sequences.iter().map(size).sum::<u64>().min(READ_BYTES);

@@ -296,7 +296,8 @@ impl Sourcing {
             );
             return groups.out.report(group, Report::WentBack(what));
         };
-        let can_cut = groups.common.disk.generations && mirror.config().storage == StorageType::File;
+        let can_cut =
+            groups.common.disk.generations && mirror.config().storage == StorageType::File;
         match retreat(mirror.index(), pull.search, parting) {
             Retreat::Wait => {
                 pull.search = Some(parting.bound.next());

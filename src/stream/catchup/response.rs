@@ -94,7 +94,8 @@ impl Response {
         let inbox = turn.ask(Arc::from([server]), turn.contents.sync.clone(), request.clone());
         let round_trip = route.filter(|it| it.server == server).map(|it| it.round_trip);
         // A nats-server would answer a repeated request from its start. It sends no pulses.
-        let resends = turn.peers.are_jetwake_nodes || turn.context.common.fitness.has_pulsed(server);
+        let resends =
+            turn.peers.are_jetwake_nodes || turn.context.common.fitness.has_pulsed(server);
         let assumed = turn.context.timers.heartbeat / ROUND_TRIPS_PER_HEARTBEAT;
         let round_trip = round_trip.or(resends.then_some(assumed));
         Self {

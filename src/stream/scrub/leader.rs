@@ -224,7 +224,11 @@ impl LeaderScrub {
 
     /// Reserves the next time slot that the node's other streams leave free.
     fn reserve_slot(&mut self, turn: &mut Turn<'_, '_>) -> Option<Findings> {
-        let until = turn.context.common.scrubs.reserve(turn.context.now, turn.context.timers.comparison_turn);
+        let until = turn
+            .context
+            .common
+            .scrubs
+            .reserve(turn.context.now, turn.context.timers.comparison_turn);
         self.step = Step::Waiting { until };
         self.advance(turn, false)
     }

@@ -1,10 +1,11 @@
 //! A client that creates, updates and deletes streams, consumers and a plain group through the meta group, and
 //! tracks which of them must exist.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use jetwake::cluster::assignments::{Assignments, StreamKey};
 use jetwake::event::{GroupChange, GroupPlacement, Request, Routed};
-use jetwake::sorted::SortedMap;
 use jetwake::wire::{Placement, StorageType, StreamConfig};
 
 use crate::dice::{Dice, PerMillion};
@@ -76,7 +77,7 @@ struct Known {
 #[derive(Clone, Debug)]
 pub struct Administration {
     requests: Vec<ApiRequest>,
-    known: SortedMap<&'static str, Known>,
+    known: BTreeMap<&'static str, Known>,
     /// Whether [`PLAIN`] names a plain group.
     pub(crate) has_plain: bool,
     /// The streams in memory, and those whose consumers are.
@@ -306,14 +307,14 @@ mod tests {
         let plan =
             AdministrationPlan { machines: 3, removes: 100_000, consumers: 300_000, resizes: true };
         let (mut all, mut dice) = (Administration::default(), Dice::new(1));
-        let mut open = SortedMap::new();
+        let mut open = BTreeMap::new();
         for _ in 0..1_000 {
             let Some(number) = all.next_wish(&plan, &mut dice) else {
                 assert!(!open.is_empty());
                 for number in open.into_values() {
                     all.hear(number, Outcome::Granted);
                 }
-                open = SortedMap::new();
+                open = BTreeMap::new();
                 continue;
             };
             assert_eq!(open.insert(all.requests[number].stream, number), None);

@@ -1,11 +1,12 @@
 //! Follows the meta group's committed log, to know which groups of streams and consumers exist and
 //! which members each started with.
 
+use std::collections::BTreeMap;
+
 use jetwake::cluster::assignments::{Assignments, StreamKey};
 use jetwake::config::GroupKind;
 use jetwake::ids::{GroupName, Index, PeerId};
 use jetwake::limits::Limits;
-use jetwake::sorted::SortedMap;
 use jetwake::wire::{MetaOp, RaftGroup};
 
 use crate::records::AppendEntry;
@@ -27,7 +28,7 @@ pub struct Assets {
     applied: Index,
     assigned: Assignments,
     /// The group of each stream, and those of its consumers.
-    streams: SortedMap<StreamKey, (GroupName, SortedMap<String, GroupName>)>,
+    streams: BTreeMap<StreamKey, (GroupName, BTreeMap<String, GroupName>)>,
 }
 
 /// The changes that one record makes.
@@ -101,7 +102,7 @@ impl Assets {
                     return;
                 }
                 news.gone.extend(before);
-                self.streams.entry(key).or_insert_with(|| (name.clone(), SortedMap::new())).0 =
+                self.streams.entry(key).or_insert_with(|| (name.clone(), BTreeMap::new())).0 =
                     name.clone();
                 let (founders, stream_name) = (stream.group.peers, stream.config.name.clone());
                 let is_plain = stream_name.contains('/');

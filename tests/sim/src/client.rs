@@ -1,6 +1,8 @@
 //! A simulated client: publishes with message ids, records the responses, and retries after a
 //! timeout.
 
+use std::collections::BTreeMap;
+
 use core::ops::Range;
 
 use bytes::Bytes;
@@ -9,7 +11,6 @@ use jetwake::config::GroupKind;
 use jetwake::event::Request;
 use jetwake::ids::{ByteCount, GroupId, Index, RequestId, Sequence};
 use jetwake::limits::Limits;
-use jetwake::sorted::SortedMap;
 use jetwake::time::Duration;
 use serde::Deserialize;
 
@@ -170,7 +171,7 @@ pub struct Client {
     published: u64,
     /// The unanswered requests, and whether it still waits for each. Those that timed out stay for
     /// late responses.
-    asked: SortedMap<RequestId, (Task, bool)>,
+    asked: BTreeMap<RequestId, (Task, bool)>,
     waiting: usize,
     resting: usize,
     /// The remaining deletes of the current run.
@@ -273,7 +274,7 @@ impl Client {
             number,
             dice,
             published: 0,
-            asked: SortedMap::new(),
+            asked: BTreeMap::new(),
             waiting: 0,
             resting: 0,
             deletes_left: 0,

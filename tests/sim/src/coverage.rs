@@ -1,8 +1,7 @@
 //! Counts the faults and states that runs reach, to show what they have not tested.
 
+use std::collections::BTreeMap;
 use std::fmt;
-
-use jetwake::sorted::SortedMap;
 
 use crate::faults::{self, Fault};
 use crate::pairs::Pairs;
@@ -175,8 +174,8 @@ pub const STATES: &[&str] = &[
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Coverage {
     /// The key starts with the name's length, which makes most comparisons cheap.
-    counts: SortedMap<(usize, &'static str), u64>,
-    faults: SortedMap<Fault, u64>,
+    counts: BTreeMap<(usize, &'static str), u64>,
+    faults: BTreeMap<Fault, u64>,
     pub(crate) pairs: Pairs,
 }
 

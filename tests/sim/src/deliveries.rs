@@ -4,9 +4,10 @@
 //! Invariant: a confirmed delivery is never lost, and its consumer sequence is never reused. A
 //! message is pending from its first delivery until it is acknowledged or exceeds `max_deliver`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use jetwake::event::{ConsumerAction, Request};
 use jetwake::ids::Sequence;
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::wire::{AckPolicy, ConsumerConfig, ConsumerState};
 
 use crate::dice::{Dice, PerMillion};
@@ -83,10 +84,10 @@ impl Message {
 /// The requests to a consumer, and the responses.
 #[derive(Clone, Debug, Default)]
 pub struct Deliveries {
-    messages: SortedMap<Sequence, Message>,
-    numbers: SortedSet<Sequence>,
+    messages: BTreeMap<Sequence, Message>,
+    numbers: BTreeSet<Sequence>,
     /// The messages that may be pending: requested, and not known to be finished.
-    open: SortedSet<Sequence>,
+    open: BTreeSet<Sequence>,
     /// The number of confirmed deliveries.
     granted: u64,
     /// The last message that was requested or skipped.

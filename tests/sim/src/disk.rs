@@ -10,7 +10,7 @@ mod images;
 mod mirror;
 
 use core::ops::Range;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use jetwake::command::{LogChange, SnapshotFile, StoreChange};
 use jetwake::event::{
@@ -18,7 +18,6 @@ use jetwake::event::{
 };
 use jetwake::ids::{ByteCount, GroupId, Index, LoadId, Sequence, StoreId, WriteId};
 use jetwake::memory::{self, Buffered};
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::time::{Duration, Time};
 use smallvec::SmallVec;
 
@@ -85,25 +84,25 @@ pub struct Disk {
     pub(crate) generations: bytes::Bytes,
     /// The groups whose recovery state is `Unknown` until one is written. For the others it is
     /// `Whole`.
-    wiped: SortedSet<GroupId>,
+    wiped: BTreeSet<GroupId>,
     /// The groups whose commands complete apart from the others.
-    pub(crate) in_memory: SortedSet<GroupId>,
+    pub(crate) in_memory: BTreeSet<GroupId>,
     dice: Dice,
-    groups: SortedMap<GroupId, GroupDisk>,
+    groups: BTreeMap<GroupId, GroupDisk>,
     /// The replicas with messages that were set aside.
     aside: Vec<(AsideCopy, GroupDisk)>,
     waiting: VecDeque<LogWrite>,
     /// The number of waiting writes that the running sync covers.
     syncing: usize,
     /// For each erased group, the last log write before the erasure.
-    erased: SortedMap<GroupId, WriteId>,
+    erased: BTreeMap<GroupId, WriteId>,
     /// The time at which the stores finish their queued work.
     store_busy_until: Time,
     asked: Asked,
     /// Every message that was ever falsified.
-    falsified: SortedSet<(GroupId, Sequence)>,
+    falsified: BTreeSet<(GroupId, Sequence)>,
     /// The contents that a real engine reported when it last opened each group.
-    opened_by_engine: SortedMap<GroupId, Opened>,
+    opened_by_engine: BTreeMap<GroupId, Opened>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -175,18 +174,18 @@ impl Disk {
             full: false,
             fail_next_write: false,
             generations: bytes::Bytes::new(),
-            wiped: SortedSet::new(),
-            in_memory: SortedSet::new(),
+            wiped: BTreeSet::new(),
+            in_memory: BTreeSet::new(),
             dice,
-            groups: SortedMap::new(),
+            groups: BTreeMap::new(),
             aside: Vec::new(),
             waiting: VecDeque::new(),
             syncing: 0,
-            erased: SortedMap::new(),
+            erased: BTreeMap::new(),
             store_busy_until: Time::ZERO,
             asked: Asked::default(),
-            falsified: SortedSet::new(),
-            opened_by_engine: SortedMap::new(),
+            falsified: BTreeSet::new(),
+            opened_by_engine: BTreeMap::new(),
         }
     }
 

@@ -2,10 +2,11 @@
 
 mod stretch;
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use hashbrown::HashMap;
 use jetwake::ids::Sequence;
-use jetwake::sorted::{SortedMap, SortedSet};
 use rustc_hash::FxBuildHasher;
 
 use self::stretch::Stretch;
@@ -59,14 +60,14 @@ pub struct History {
     by_id: HashMap<Bytes, usize, FxBuildHasher>,
     /// The acknowledged sequences of each message. It has several if it was published again after
     /// its removal.
-    acknowledged: SortedMap<usize, SortedSet<Sequence>>,
-    by_sequence: SortedMap<Sequence, usize>,
+    acknowledged: BTreeMap<usize, BTreeSet<Sequence>>,
+    by_sequence: BTreeMap<Sequence, usize>,
     /// The requested deletes, and whether each was acknowledged.
-    deletes: SortedMap<Sequence, bool>,
+    deletes: BTreeMap<Sequence, bool>,
     purges: Vec<Purge>,
     batches: Vec<Batch>,
     /// The numbers of the messages that a plain group has acknowledged.
-    committed: SortedSet<usize>,
+    committed: BTreeSet<usize>,
     /// The number of acknowledgements, including repeated ones.
     acknowledgements: u64,
     pub deliveries: Deliveries,
@@ -80,13 +81,13 @@ pub struct History {
     /// After a loss, what the group owes since it has recovered; `None` until then.
     stretch: Option<Stretch>,
     /// After a loss, the messages that were acknowledged under all rules, with their sequences in a stream.
-    checked: SortedMap<usize, Option<Sequence>>,
+    checked: BTreeMap<usize, Option<Sequence>>,
     /// The messages that were removed under all rules before a loss.
-    removed: SortedSet<usize>,
+    removed: BTreeSet<usize>,
     /// The sequences at which a rescue has kept another message than the one that was committed.
-    disputed: SortedSet<Sequence>,
+    disputed: BTreeSet<Sequence>,
     /// The messages of a survivor's records that the lost majority had replaced.
-    revived: SortedSet<usize>,
+    revived: BTreeSet<usize>,
 }
 
 impl History {
@@ -116,7 +117,7 @@ impl History {
         let mut stretch = Stretch::beginning_at(self.publications.len());
         if self.has_forgotten {
             self.by_sequence.clear();
-            self.acknowledged.values_mut().for_each(SortedSet::clear);
+            self.acknowledged.values_mut().for_each(BTreeSet::clear);
             self.disputed.clear();
         }
         for (id, sequence) in held {
@@ -157,9 +158,9 @@ impl History {
             return coverage.add(CHECKED, self.acknowledged_count() as u64);
         }
         let entries = self.stretch.iter().flat_map(|stretch| stretch.entries.iter().copied());
-        let followed: SortedSet<_> =
+        let followed: BTreeSet<_> =
             self.followed().map(|(number, _)| number).chain(entries).collect();
-        let destroyed: SortedSet<_> = destroyed.iter().copied().collect();
+        let destroyed: BTreeSet<_> = destroyed.iter().copied().collect();
         for number in self.acknowledged.keys().chain(&self.committed) {
             coverage.count(match self.checked.get(number) {
                 Some(_) if followed.contains(number) || self.removed.contains(number) => CHECKED,

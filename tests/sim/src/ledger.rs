@@ -9,7 +9,6 @@ use bytes::Bytes;
 use hashbrown::HashMap;
 use jetwake::command::LogChange;
 use jetwake::ids::{GroupId, Index, Term};
-use jetwake::sorted::SortedMap;
 use rustc_hash::FxBuildHasher;
 use smallvec::SmallVec;
 
@@ -25,7 +24,7 @@ use crate::trace::digest;
 /// The ledgers of all groups.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    groups: SortedMap<GroupId, GroupLedger>,
+    groups: BTreeMap<GroupId, GroupLedger>,
 }
 
 /// The ledger of one group.

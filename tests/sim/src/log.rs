@@ -1,14 +1,13 @@
 //! A group's log on a simulated disk: the [in-memory log](memory::Log) of the core, with injected
 //! corruption and the digests that the checkers compare.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use jetwake::command::{LogChange, SnapshotFile as Which};
 use jetwake::event::{Damage, Damaged, Event, Failure, RecoveryStatus, TermAndVote};
 use jetwake::ids::{ByteCount, Index, LoadId};
 use jetwake::memory::{self, Contents};
-use jetwake::sorted::SortedSet;
 
 use crate::ledger;
 
@@ -28,7 +27,7 @@ pub struct Log {
 struct Corruption {
     votes: bool,
     snapshot: bool,
-    records: SortedSet<Index>,
+    records: BTreeSet<Index>,
     /// Whether the file with the records is missing.
     missing: bool,
 }
@@ -247,7 +246,7 @@ impl Log {
             }
             LogChange::Reset { .. } => {
                 self.digests.clear();
-                (corruption.records, corruption.missing) = (SortedSet::new(), false);
+                (corruption.records, corruption.missing) = (BTreeSet::new(), false);
             }
             LogChange::TermAndVote(_) => corruption.votes = false,
             // The loss is recorded now, and the new file is in use.

@@ -16,7 +16,7 @@
 mod disk;
 mod message;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use jetwake::Setup;
@@ -27,7 +27,6 @@ use jetwake::ids::{GroupId, GroupName, Index, PeerId, RequestId, Term};
 use jetwake::limits::{Limits, Timers};
 use jetwake::node::Node;
 use jetwake::raft::{Health, Status};
-use jetwake::sorted::SortedMap;
 use jetwake::subject::{self, Subject};
 use jetwake::time::{Duration, Time};
 use jetwake::wire::control::Channel;
@@ -70,7 +69,7 @@ pub struct Lone {
     applied: Vec<Applied>,
     reports: Vec<Report>,
     news: Vec<CheckpointUpdate>,
-    answers: SortedMap<RequestId, Answer>,
+    answers: BTreeMap<RequestId, Answer>,
     requests: u64,
 }
 
@@ -161,7 +160,7 @@ impl Lone {
             applied: Vec::new(),
             reports: Vec::new(),
             news: Vec::new(),
-            answers: SortedMap::new(),
+            answers: BTreeMap::new(),
             requests: 0,
         };
         lone.open();

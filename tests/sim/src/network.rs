@@ -5,10 +5,9 @@
 
 use core::fmt;
 use core::ops::Range;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use jetwake::sorted::SortedSet;
 use jetwake::subject::Subject;
 use jetwake::time::{Duration, Time};
 use smallvec::SmallVec;
@@ -103,7 +102,7 @@ pub struct Network {
     /// The subject prefixes whose messages are all lost.
     pub muted: Vec<Bytes>,
     /// The machines whose stream catchup acks are all lost.
-    without_acks: SortedSet<Machine>,
+    without_acks: BTreeSet<Machine>,
     /// A sample of the sent messages, for replays.
     old: Vec<Envelope>,
     /// The recent vote requests, which the sample would rarely include.
@@ -132,7 +131,7 @@ impl Network {
         Self {
             conditions,
             muted: Vec::new(),
-            without_acks: SortedSet::new(),
+            without_acks: BTreeSet::new(),
             old: Vec::new(),
             old_vote_requests: VecDeque::new(),
             old_catchups: VecDeque::new(),
@@ -288,9 +287,9 @@ fn keep_recent(recent: &mut VecDeque<Envelope>, most: usize, envelope: &Envelope
 /// The subscriptions of one process.
 #[derive(Clone, Debug, Default)]
 pub struct Subscriptions {
-    literals: SortedSet<Bytes>,
+    literals: BTreeSet<Bytes>,
     /// The subjects that end in `.*`, without that suffix.
-    prefixes: SortedSet<Bytes>,
+    prefixes: BTreeSet<Bytes>,
 }
 
 impl Subscriptions {
@@ -316,7 +315,7 @@ impl Subscriptions {
         }
     }
 
-    fn place(&mut self, subject: &Subject) -> Result<(&mut SortedSet<Bytes>, Bytes), String> {
+    fn place(&mut self, subject: &Subject) -> Result<(&mut BTreeSet<Bytes>, Bytes), String> {
         let bytes = subject.as_bytes();
         let (set, key) = match bytes.strip_suffix(b".*") {
             Some(prefix) => (&mut self.prefixes, bytes.slice_ref(prefix)),

@@ -4,6 +4,7 @@
 //! nodes and between restarts. [`Member`] translates these local ids in all events and commands.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use jetwake::cluster::assignments::Assignments;
@@ -14,7 +15,6 @@ use jetwake::ids::{GroupId, GroupName, Index};
 use jetwake::node::names::Names;
 use jetwake::node::{InvariantViolation, Node, Wake};
 use jetwake::raft::{Health, Status};
-use jetwake::sorted::SortedMap;
 use jetwake::time::Time;
 
 /// An id that no node uses.
@@ -66,7 +66,7 @@ pub struct Member {
     /// The global ids of the groups that it has opened, in order.
     opened: Vec<GroupId>,
     /// The local id of each open assigned group.
-    own: SortedMap<GroupId, GroupId>,
+    own: BTreeMap<GroupId, GroupId>,
 }
 
 impl Member {
@@ -79,7 +79,7 @@ impl Member {
             numbers,
             fixed,
             opened: Vec::new(),
-            own: SortedMap::new(),
+            own: BTreeMap::new(),
         }
     }
 

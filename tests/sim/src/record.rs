@@ -1,10 +1,9 @@
 //! The event log of a run, from which both the text and the HTML report are made.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use jetwake::command::Role;
 use jetwake::ids::{GroupId, Index, Term};
-use jetwake::sorted::SortedMap;
 use jetwake::time::{Duration, Time};
 
 use crate::network::Machine;
@@ -136,7 +135,7 @@ pub struct Record {
     left_out: u64,
     happenings: VecDeque<Happening>,
     /// The last discarded entry for each lasting state.
-    before: SortedMap<(Machine, Option<GroupId>, Lasting), Happening>,
+    before: BTreeMap<(Machine, Option<GroupId>, Lasting), Happening>,
 }
 
 /// A state of a machine that lasts until the next entry of its kind.
@@ -151,7 +150,7 @@ impl Record {
     /// An event log that keeps the last `most` entries.
     pub fn new(machines: usize, detail: Detail, most: usize) -> Self {
         let happenings = VecDeque::new();
-        let before = SortedMap::new();
+        let before = BTreeMap::new();
         Self { machines, detail, most: most.max(1), left_out: 0, happenings, before }
     }
 

@@ -3,10 +3,11 @@
 //! A step that is impossible, such as restarting a running machine, does nothing. So every list of
 //! steps is valid.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use jetwake::event::Request;
 use jetwake::ids::{ByteCount, GroupId, Index, RequestId};
-use jetwake::sorted::SortedSet;
 use jetwake::time::Duration;
 
 use crate::client::{Told, told};
@@ -208,8 +209,8 @@ impl Life {
         Ok(())
     }
 
-    fn compare(&self, applied: &SortedSet<Bytes>) -> Result<(), String> {
-        let proposed: SortedSet<_> = self.proposals.iter().map(|proposal| &proposal.id).collect();
+    fn compare(&self, applied: &BTreeSet<Bytes>) -> Result<(), String> {
+        let proposed: BTreeSet<_> = self.proposals.iter().map(|proposal| &proposal.id).collect();
         if let Some(id) = applied.iter().find(|id| !proposed.contains(id)) {
             return Err(format!("has applied {id:?}, which was never proposed"));
         }

@@ -5,13 +5,13 @@
 //! count such acknowledgements towards their quorum; a leader sends 2 MiB without any. The
 //! rejection must carry a member's peer id, because a leader adds unknown senders to its group.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_nats::{Client, Subscriber};
 use futures_util::StreamExt;
 use jetwake::ids::{Index, PeerId, Term};
 use jetwake::limits::Limits;
-use jetwake::sorted::SortedMap;
 use jetwake::wire::{
     AppendEntry, AppendResponse, ClientInfo, EntryKind, MetaOp, MetaSnapshot, StreamAssignment,
     WireError,
@@ -64,7 +64,7 @@ async fn next(from: &mut Subscriber, otherwise: &str) -> Result<async_nats::Mess
 struct Assignments {
     through: Index,
     /// Keyed by account and stream name.
-    streams: SortedMap<(String, String), StreamAssignment>,
+    streams: BTreeMap<(String, String), StreamAssignment>,
 }
 
 impl Assignments {

@@ -15,10 +15,11 @@
 mod assignments;
 mod servers;
 
+use std::collections::BTreeMap;
+
 use async_nats::Client;
 use jetwake::config::{GroupConfig, GroupKind};
 use jetwake::ids::{GroupName, PeerId};
-use jetwake::sorted::SortedMap;
 use jetwake::subject::Subject;
 use jetwake::wire::{ClientInfo, StreamAssignment, WireError};
 use thiserror::Error;
@@ -131,7 +132,7 @@ pub async fn role(client: &Client, target: &AdoptTarget) -> Result<Role, AdoptEr
     let assigned = assignments::read(client, me).await?;
     let stream = find(assigned, target)?;
     let known = alive.iter().chain(&target.others).chain([&target.server]);
-    let known: SortedMap<_, _> =
+    let known: BTreeMap<_, _> =
         known.map(|name| (PeerId::from_name(name), name.as_str())).collect();
     // The meta leader knows the names of dead servers too, unless it has restarted since.
     let listed = |id: &PeerId| members.values().find(|name| PeerId::from_name(name) == *id);

@@ -3,14 +3,13 @@
 //! Upstream: `$SYS.REQ.SERVER.PING`, `$SYS.SERVER.*.STATSZ` and `ServerCapability` in
 //! `server/events.go`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use async_nats::{Client, Message};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use jetwake::ids::PeerId;
-use jetwake::sorted::{SortedMap, SortedSet};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
 
@@ -66,7 +65,7 @@ struct Replica {
 #[derive(Debug, Default)]
 pub(super) struct Cluster {
     /// The names of the running servers.
-    pub(super) alive: SortedSet<String>,
+    pub(super) alive: BTreeSet<String>,
     /// Peer ids and names of the meta group's followers. Empty if no meta leader responded.
     pub(super) members: BTreeMap<String, String>,
 }
@@ -114,7 +113,7 @@ pub async fn returned(
     server: &str,
     mut reads_binary: impl FnMut(PeerId, bool),
 ) -> Result<(), AdoptError> {
-    let mut known = SortedMap::new();
+    let mut known = BTreeMap::new();
     let mut stats = client.subscribe(STATS).await.map_err(failed)?;
     let inbox = client.new_inbox();
     let mut answers = client.subscribe(inbox.clone()).await.map_err(failed)?;

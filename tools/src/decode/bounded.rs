@@ -1,9 +1,7 @@
 //! A map of limited size that evicts its oldest entry when it is full.
 
 use std::borrow::Borrow;
-use std::collections::VecDeque;
-
-use jetwake::sorted::SortedMap;
+use std::collections::{BTreeMap, VecDeque};
 
 /// Far more than the number of groups or active inboxes in a cluster.
 const MAX_ENTRIES: usize = 16 * 1024;
@@ -11,14 +9,14 @@ const MAX_ENTRIES: usize = 16 * 1024;
 /// A map with FIFO eviction. An evicted key can be inserted again.
 #[derive(Clone, Debug)]
 pub(crate) struct BoundedMap<K, V> {
-    entries: SortedMap<K, V>,
+    entries: BTreeMap<K, V>,
     /// The keys in insertion order.
     order: VecDeque<K>,
 }
 
 impl<K, V> Default for BoundedMap<K, V> {
     fn default() -> Self {
-        Self { entries: SortedMap::new(), order: VecDeque::new() }
+        Self { entries: BTreeMap::new(), order: VecDeque::new() }
     }
 }
 

@@ -1,10 +1,10 @@
 //! Prints a recording as a timeline, with one message per line.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, Write};
 
 use bytes::Bytes;
 use clap::builder::styling::AnsiColor;
-use jetwake::sorted::{SortedMap, SortedSet};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -61,7 +61,7 @@ pub(super) fn print(
     let mut counts = Counts::default();
     // The header waits for the first message, so that an invalid file produces only an error.
     let mut has_header = json;
-    let mut unseen: SortedSet<&String> = filter.groups.iter().collect();
+    let mut unseen: BTreeSet<&String> = filter.groups.iter().collect();
     while let Some((recorded, bytes)) = recording.next_message()? {
         let observed = exchange
             .observe(Envelope { subject: &recorded.subject, reply: &recorded.reply }, &bytes);
@@ -177,7 +177,7 @@ fn colour(observed: &Observation) -> AnsiColor {
 /// Totals of the printed messages.
 #[derive(Default)]
 struct Counts {
-    kinds: SortedMap<&'static str, u64>,
+    kinds: BTreeMap<&'static str, u64>,
     alarming: u64,
     first: Option<u64>,
     last: u64,

@@ -7,14 +7,13 @@
 //! are sent with a gap and must be refused; none of their messages may be stored. The client
 //! applies the stream's limits to its own model, message by message.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use indicatif::HumanCount;
 use jetwake::command::{Answer, Message};
 use jetwake::event::Request;
 use jetwake::ids::Sequence;
-use jetwake::sorted::SortedMap;
 use jetwake::wire::ApiError;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
@@ -100,8 +99,8 @@ pub(super) struct ExpectedState {
     pub(super) purged: u64,
     last: u64,
     /// The subject and payload of each message, by sequence.
-    messages: SortedMap<u64, (String, String)>,
-    by_subject: SortedMap<String, VecDeque<u64>>,
+    messages: BTreeMap<u64, (String, String)>,
+    by_subject: BTreeMap<String, VecDeque<u64>>,
     /// Acknowledgements that contradict the model.
     failures: Vec<String>,
 }

@@ -3,13 +3,13 @@
 //! The client keeps its own record, which must show every message at least once, and none after the
 //! confirmation of its ack.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use indicatif::HumanCount;
 use jetwake::command::{Answer, Message};
 use jetwake::event::Request;
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::wire::ApiError;
 use serde::Serialize;
 use serde_json::json;
@@ -71,11 +71,11 @@ impl ConsumerFigures {
 #[derive(Debug, Default)]
 struct Record {
     /// The payloads.
-    published: SortedMap<u64, String>,
-    received: SortedSet<u64>,
+    published: BTreeMap<u64, String>,
+    received: BTreeSet<u64>,
     /// The subjects of the acks that the client sends until they are confirmed.
-    unconfirmed: SortedMap<u64, Bytes>,
-    confirmed: SortedSet<u64>,
+    unconfirmed: BTreeMap<u64, Bytes>,
+    confirmed: BTreeSet<u64>,
     figures: ConsumerFigures,
 }
 
@@ -211,7 +211,7 @@ pub(super) async fn run(nodes: &Nodes, reporter: &Reporter) -> Result<ConsumerFi
 }
 
 /// Fills the stream, and returns the payload of each sequence.
-async fn publish(nodes: &Nodes) -> Result<SortedMap<u64, String>, DemoError> {
+async fn publish(nodes: &Nodes) -> Result<BTreeMap<u64, String>, DemoError> {
     let step = format!("publishing to {STREAM}");
     let settings = PublisherSettings { window: MESSAGES as usize, ..PublisherSettings::default() };
     let mut publisher = Publisher::new(nodes.addresses(), nodes.access().clone(), STREAM, settings);

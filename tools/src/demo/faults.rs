@@ -1,14 +1,13 @@
 //! The faults injected while the client publishes: kills, deletes, a snapshot and restarts.
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use indicatif::{HumanBytes, HumanCount};
 use jetwake::command::Answer;
 use jetwake::event::Request;
 use jetwake::ids::Sequence;
-use jetwake::sorted::SortedSet;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
@@ -237,8 +236,8 @@ impl FaultInjector<'_> {
         const STEP: &str = "deleting messages";
         let mut deletes = Deletes {
             todo: (1..=through / DELETED_EVERY).map(|n| n * DELETED_EVERY).collect(),
-            pending: SortedSet::new(),
-            retried: SortedSet::new(),
+            pending: BTreeSet::new(),
+            retried: BTreeSet::new(),
         };
         let count = deletes.todo.len() as u64;
         let bar = self.reporter.bar("deleting", count);
@@ -261,9 +260,9 @@ impl FaultInjector<'_> {
 /// The delete requests that have not completed, by sequence.
 struct Deletes {
     todo: VecDeque<u64>,
-    pending: SortedSet<u64>,
+    pending: BTreeSet<u64>,
     /// Deletes that were sent before without a response, and may have been applied.
-    retried: SortedSet<u64>,
+    retried: BTreeSet<u64>,
 }
 
 impl Deletes {

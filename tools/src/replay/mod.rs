@@ -8,10 +8,10 @@ mod group;
 mod observer;
 mod rules;
 
+use std::collections::BTreeMap;
 use std::io::{self, BufRead, Write};
 
 use jetwake::ids::GroupName;
-use jetwake::sorted::SortedMap;
 use jetwake::time::Time;
 use serde_json::{Value, json};
 
@@ -66,7 +66,7 @@ struct Replay<'a> {
     options: ReplayOptions<'a>,
     paint: Paint,
     exchange: Exchange,
-    groups: SortedMap<String, Group>,
+    groups: BTreeMap<String, Group>,
     messages: u64,
     malformed: u64,
     /// Microseconds from the start of the recording to the last message.
@@ -174,7 +174,7 @@ impl<'a> Replay<'a> {
         let groups: Vec<_> = self.groups.iter_mut().map(state).collect();
         let (messages, malformed) = (self.messages, self.malformed);
         if self.options.json {
-            let groups: SortedMap<_, _> = groups.into_iter().collect();
+            let groups: BTreeMap<_, _> = groups.into_iter().collect();
             let counts = json!({"messages": messages, "malformed": malformed});
             return writeln!(out, "{}", json!({"state": {"groups": groups, "counts": counts}}));
         }

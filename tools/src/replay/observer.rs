@@ -3,7 +3,7 @@
 //! Its simulated disk and state machine complete every command immediately, and its outgoing
 //! messages are discarded.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use jetwake::command::{Command, LogChange, Report};
@@ -13,7 +13,6 @@ use jetwake::ids::{ByteCount, GroupId, GroupName, Index, RequestId};
 use jetwake::limits::{Limits, Timers};
 use jetwake::node::Node;
 use jetwake::raft::Status;
-use jetwake::sorted::SortedMap;
 use jetwake::subject::Subject;
 use jetwake::time::{Duration, Time};
 use jetwake::wire::{AppendEntry, DomainState, PeerState, RaftSnapshot};
@@ -29,7 +28,7 @@ const CACHE: ByteCount = ByteCount::new(64 * 1024);
 pub(super) struct Observer {
     node: Node,
     /// The records that are not applied yet. The node never loads any others.
-    log: SortedMap<Index, Bytes>,
+    log: BTreeMap<Index, Bytes>,
     /// The reason why the node rejected the last message, if it did.
     refused: Option<String>,
 }
@@ -70,7 +69,7 @@ impl Observer {
         setup.disk = jetwake::DiskFeatures::NONE;
         setup.shared.push(jetwake::node::SharedGroup { group: GROUP, sync: None });
         let node = Node::start(now, config, &setup).expect("a plain group with a valid name");
-        let mut observer = Self { node, log: SortedMap::new(), refused: None };
+        let mut observer = Self { node, log: BTreeMap::new(), refused: None };
         let disk = disk_before(group, entry);
         observer.handle(now, Event::Opened { group: GROUP, disk });
         let request = Request::Observe { observer: true };

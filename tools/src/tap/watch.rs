@@ -2,9 +2,10 @@
 //!
 //! Memory is limited: at the limit, the oldest groups and catchups are evicted.
 
+use std::collections::BTreeMap;
+
 use async_nats::Message;
 use jetwake::ids::PeerId;
-use jetwake::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use crate::decode::{BoundedMap, Envelope, Exchange, Observation, UNKNOWN};
@@ -24,7 +25,7 @@ pub(super) struct Watch {
     pub(super) groups: BoundedMap<String, Group>,
     /// Keyed by the inbox that receives the catchup.
     pub(super) catchups: BoundedMap<String, Catchup>,
-    servers: SortedMap<String, Server>,
+    servers: BTreeMap<String, Server>,
     pub(super) counts: Counts,
 }
 
@@ -34,7 +35,7 @@ impl Default for Watch {
             exchange: Exchange::terse(),
             groups: BoundedMap::default(),
             catchups: BoundedMap::default(),
-            servers: SortedMap::new(),
+            servers: BTreeMap::new(),
             counts: Counts::default(),
         }
     }
@@ -66,7 +67,7 @@ pub(super) struct Group {
     /// The inferred cause of the last election.
     pub(super) why: Option<String>,
     /// The last record that each other member is known to have.
-    pub(super) members: SortedMap<String, u64>,
+    pub(super) members: BTreeMap<String, u64>,
     /// Entries per second.
     pub(super) rate: f64,
     /// The value of `last` at the previous tick.
@@ -346,7 +347,7 @@ impl Watch {
     }
 }
 
-fn name_in<'a>(servers: &'a SortedMap<String, Server>, peer: &'a str) -> &'a str {
+fn name_in<'a>(servers: &'a BTreeMap<String, Server>, peer: &'a str) -> &'a str {
     servers.get(peer).map_or(peer, |server| &server.name)
 }
 

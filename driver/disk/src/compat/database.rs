@@ -1,5 +1,6 @@
 //! Reads one of the two fjall databases of format 2.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -8,7 +9,6 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use fjall::{Keyspace, KeyspaceCreateOptions};
 use jetwake::event::Failure;
-use jetwake::sorted::SortedMap;
 
 use super::journal;
 use crate::MAX_OPEN_TABLES;
@@ -68,7 +68,7 @@ impl Database {
     }
 
     /// The group numbers in the keys whose first byte is `kind`, by group name.
-    pub(super) fn numbers(&self, kind: u8) -> Result<SortedMap<String, u32>, Failure> {
+    pub(super) fn numbers(&self, kind: u8) -> Result<BTreeMap<String, u32>, Failure> {
         let entry = |name: Vec<u8>| {
             let value = self.small(&[&[kind], &name[..]].concat())?.flatten();
             let number = value.and_then(|value| Some(u32::from_be_bytes(*value.first_chunk()?)));

@@ -1,9 +1,8 @@
 //! A queue of items whose data a chore reads before the engine needs it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use jetwake::sorted::SortedMap;
 
 use crate::chore::{Chore, Chores};
 use crate::reader::{Reader, Source};
@@ -15,7 +14,7 @@ const BLOCKS: u64 = 16;
 const ITEMS_PER_BLOCK: u64 = 16;
 
 /// The stored bytes of intact extents, by their position and length.
-type Data = SortedMap<(Position, u32), Bytes>;
+type Data = BTreeMap<(Position, u32), Bytes>;
 
 pub(super) struct Backlog<T> {
     items: VecDeque<T>,

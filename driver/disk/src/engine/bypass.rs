@@ -5,12 +5,11 @@
 //! Invariant: a read overtakes only commands that cannot change its result. It therefore returns what it
 //! would have returned in its turn.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use jetwake::command::{Command, Place, StoreChange};
 use jetwake::ids::{GroupId, LoadId, Sequence};
-use jetwake::sorted::SortedMap;
 
 use super::Open;
 use super::reads::plan_messages;
@@ -26,7 +25,7 @@ const MAX_RANGES: usize = 16;
 /// The engine's state while it waits.
 pub(super) struct Lent {
     pub(super) state: State,
-    pub(super) open: SortedMap<GroupId, Open>,
+    pub(super) open: BTreeMap<GroupId, Open>,
     /// The files have the data before this position.
     pub(super) written: Position,
 }
@@ -44,11 +43,11 @@ struct Inner {
     /// The last command that the engine had performed when it last lent its state.
     performed: u64,
     /// The later commands that change each group's messages, with the sequences that they change.
-    changes: SortedMap<GroupId, VecDeque<(u64, Run)>>,
+    changes: BTreeMap<GroupId, VecDeque<(u64, Run)>>,
     /// The last command that no read may overtake.
     barrier: u64,
     /// The queued reads that nobody has planned.
-    reads: SortedMap<LoadId, Read>,
+    reads: BTreeMap<LoadId, Read>,
 }
 
 struct Read {

@@ -3,9 +3,10 @@
 //! The node by itself waits until a log has grown, which it may never do. At rest, a log therefore
 //! wastes at most a quarter of its group's live bytes, apart from an allowance that all logs share.
 
+use std::collections::BTreeMap;
+
 use jetwake::event::Event;
 use jetwake::ids::{GroupId, Sequence};
-use jetwake::sorted::SortedMap;
 
 use super::{Engine, Sizes};
 use crate::blocks::Run;
@@ -91,7 +92,7 @@ impl Total {
 
 impl Engine {
     /// Asks the node to compact the logs that are long, hold erased messages, or waste space.
-    pub(super) fn request_compactions(&mut self, footprints: &SortedMap<u64, Footprint>) {
+    pub(super) fn request_compactions(&mut self, footprints: &BTreeMap<u64, Footprint>) {
         let (sizes, full) = (self.sizes, self.room.full);
         let allowance = if full { sizes.block } else { sizes.segment / 4 };
         let [mut bytes, mut records, mut waste] = <[Total; 3]>::default();

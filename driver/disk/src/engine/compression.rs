@@ -1,8 +1,9 @@
 //! Decides which data is compressed: that of the streams whose stored configuration asks for it.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use jetwake::limits::Limits;
-use jetwake::sorted::SortedMap;
 use jetwake::wire::{ConfigureStream, StoreCompression};
 
 use super::Engine;
@@ -12,7 +13,7 @@ use crate::state::{Change, Value};
 #[derive(Default)]
 pub(super) struct Compression {
     /// The decision for each group, by its number, since its configuration was last stored.
-    groups: SortedMap<u64, bool>,
+    groups: BTreeMap<u64, bool>,
 }
 
 impl Compression {

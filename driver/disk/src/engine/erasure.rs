@@ -4,11 +4,10 @@
 //! start needs the old data, and the reader overwrites all data of the segment that has no extent.
 //! Headers, changes and live data keep their bytes, so a crash in between loses nothing.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
-
-use jetwake::sorted::{SortedMap, SortedSet};
 
 use super::Engine;
 use super::indexing::Referenced;
@@ -24,15 +23,15 @@ type Outcome = Arc<OnceLock<bool>>;
 #[derive(Default)]
 pub(super) struct Overwriting {
     /// Those that wait for the next index.
-    planned: SortedMap<u32, Option<u64>>,
+    planned: BTreeMap<u32, Option<u64>>,
     /// Those that wait for the index that is being written.
-    indexing: SortedMap<u32, Option<u64>>,
+    indexing: BTreeMap<u32, Option<u64>>,
     /// Those that the reader has.
-    running: SortedMap<u32, (Option<u64>, Outcome)>,
+    running: BTreeMap<u32, (Option<u64>, Outcome)>,
 }
 
 impl Overwriting {
-    pub(super) fn segments(&self) -> SortedSet<u32> {
+    pub(super) fn segments(&self) -> BTreeSet<u32> {
         self.planned
             .keys()
             .chain(self.indexing.keys())

@@ -2,12 +2,12 @@
 //!
 //! Invariant: [`Indexed::position`] advances only once the new index is durable.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use jetwake::event::Event;
 use jetwake::ids::ByteCount;
 use jetwake::ledger::Part;
-use jetwake::sorted::SortedMap;
 
 use super::Engine;
 use crate::chore::Chore;
@@ -22,7 +22,7 @@ const SEGMENTS_PER_INDEX: u64 = 4;
 const BYTES_PER_INDEX_BYTE: u64 = 8;
 
 /// The ranges of some segments to which an index refers, in any order.
-pub(super) type Referenced = SortedMap<u32, Vec<Range<u64>>>;
+pub(super) type Referenced = BTreeMap<u32, Vec<Range<u64>>>;
 
 /// The index file.
 #[derive(Default)]

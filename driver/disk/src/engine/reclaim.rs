@@ -4,9 +4,8 @@
 //! if that walk finds no extent in it, the state is durable, and a start would not replay the segment.
 //! Moving data is an ordinary change, after which the next survey finds the segment unused.
 
+use std::collections::BTreeSet;
 use std::sync::mpsc::Receiver;
-
-use jetwake::sorted::SortedSet;
 
 use super::Engine;
 use super::backlog::Backlog;
@@ -26,7 +25,7 @@ pub(super) struct Reclaim {
     survey: Option<Chore<Plan>>,
     selection: Selection,
     /// The unused segments that wait for an index.
-    unused: SortedSet<u32>,
+    unused: BTreeSet<u32>,
     /// The data in which reads find corruption, if the server has no peers.
     pub(super) corrupt: Option<Receiver<Extent>>,
     /// The items to move, each with its group's number. They may have changed since the survey.
@@ -59,7 +58,7 @@ impl Engine {
     /// refers to it. Corrupt messages need no such care: they stay until their stream removes them.
     pub(super) fn preserve_corrupt(&mut self) {
         let found = self.reclaim.corrupt.iter().flat_map(Receiver::try_iter);
-        let mut found: SortedSet<_> = found.map(|extent| extent.position()).collect();
+        let mut found: BTreeSet<_> = found.map(|extent| extent.position()).collect();
         if found.is_empty() {
             return;
         }

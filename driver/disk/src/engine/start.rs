@@ -1,12 +1,12 @@
 //! Starts an engine on the state that a volume holds, and records what the volume has lost.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 
 use jetwake::event::Damage;
 use jetwake::ids::GroupName;
 use jetwake::memory::MemoryDisk;
-use jetwake::sorted::{SortedMap, SortedSet};
 
 use super::compression::Compression;
 use super::space::{RESERVE, Room};
@@ -121,7 +121,7 @@ impl Engine {
         let mark = Watermark { position: end, seed: state.seed };
         let watermark = WatermarkFile::open(volume.clone(), mark).map_err(into_error)?;
         // A segment that was created but never continued is created again when it is needed.
-        let segments: SortedMap<u32, u64> =
+        let segments: BTreeMap<u32, u64> =
             segments.into_iter().filter(|(segment, _)| *segment <= end.segment).collect();
         state.to_shred.retain(|segment| segments.contains_key(segment));
         state.in_place.retain(|segment, _| state.to_shred.contains(segment));
@@ -156,7 +156,7 @@ impl Engine {
             out,
             state,
             performed: 0,
-            open: SortedMap::new(),
+            open: BTreeMap::new(),
             memory: MemoryDisk::new(),
             writer,
             waiting: Waiting::default(),
@@ -189,7 +189,7 @@ impl Engine {
 fn note_loss(
     state: &mut State,
     configured: &[GroupName],
-    continued: &SortedSet<u64>,
+    continued: &BTreeSet<u64>,
     found: &Damage,
 ) {
     state.saved_indexes.clear();
@@ -207,7 +207,7 @@ fn note_loss(
 /// Keeps the files that describe the segments up to `last`, which a new index would replace.
 fn set_aside(
     volume: &dyn Volume,
-    files: &SortedMap<String, u64>,
+    files: &BTreeMap<String, u64>,
     last: u32,
 ) -> Result<(), DiskError> {
     for name in [index::NAME, index::BACKUP, watermark::NAME] {

@@ -3,9 +3,7 @@
 //! A plan is older than the state to which the engine applies it. That is safe, because no change refers
 //! again to data that the state has dropped.
 
-use std::collections::VecDeque;
-
-use jetwake::sorted::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::Sizes;
 use super::compaction::Footprint;
@@ -43,15 +41,15 @@ pub(super) enum Item {
 #[derive(Clone, Default)]
 pub(super) struct Selection {
     /// The live bytes of each sparse segment at the last survey.
-    sparse: SortedMap<u32, u64>,
+    sparse: BTreeMap<u32, u64>,
     /// The segments that are being emptied.
-    pub(super) emptying: SortedSet<u32>,
+    pub(super) emptying: BTreeSet<u32>,
     /// The segments whose stale extents are being moved.
-    clearing: SortedSet<u32>,
+    clearing: BTreeSet<u32>,
     /// The segments whose small blocks are being merged, or were.
-    pub(super) merged: SortedSet<u32>,
+    pub(super) merged: BTreeSet<u32>,
     /// Segments with a bad sector. They stay until their data is removed or repaired.
-    pub(super) unreadable: SortedSet<u32>,
+    pub(super) unreadable: BTreeSet<u32>,
 }
 
 impl Selection {
@@ -71,24 +69,24 @@ pub(super) struct Survey {
     pub(super) sizes: Sizes,
     pub(super) slices: Slices,
     /// The length of each segment.
-    pub(super) segments: SortedMap<u32, u64>,
+    pub(super) segments: BTreeMap<u32, u64>,
     /// The segment that is being written.
     pub(super) newest: u32,
     pub(super) is_full: bool,
     /// The bytes that moves may write.
     pub(super) room: u64,
     /// The segments that are being overwritten.
-    pub(super) overwriting: SortedSet<u32>,
+    pub(super) overwriting: BTreeSet<u32>,
 }
 
 /// The result of a survey.
 #[derive(Default)]
 pub(super) struct Plan {
     /// The ended segments to which nothing refers.
-    pub(super) unused: SortedSet<u32>,
+    pub(super) unused: BTreeSet<u32>,
     /// The [stale](Group::stale) positions to which their group no longer refers, with its number.
     pub(super) dropped: Vec<(u64, Position)>,
-    pub(super) footprints: SortedMap<u64, Footprint>,
+    pub(super) footprints: BTreeMap<u64, Footprint>,
     /// The blocks to measure: the number of each one's group, and its first sequence.
     pub(super) unmeasured: VecDeque<(u64, u64)>,
     /// The groups, records, chunks and runs.
@@ -125,7 +123,7 @@ struct Use {
 }
 
 /// What a survey found in each segment that the state refers to.
-type Used = SortedMap<u32, Use>;
+type Used = BTreeMap<u32, Use>;
 
 /// An estimate of the bytes that moving a block writes besides the `live` bytes of its messages.
 fn overhead(block: &Block, live: u64) -> u64 {
@@ -243,7 +241,7 @@ impl Survey {
             let unmeasured = used.get(segment)?.unmeasured;
             (unmeasured > length / 16).then_some((unmeasured, *segment))
         });
-        let uncertain = SortedSet::from_iter(uncertain);
+        let uncertain = BTreeSet::from_iter(uncertain);
         let selected = Vec::from_iter(uncertain.iter().rev().take(MAX_MEASURED).map(|it| it.1));
         let mut unmeasured = VecDeque::new();
         for (number, group) in self.state.groups.iter().filter(|_| !selected.is_empty()) {
@@ -261,7 +259,7 @@ impl Survey {
         let mut moves = Moves { selection, ..Moves::default() };
         let selection = &mut moves.selection;
         let (newest, sizes) = (self.newest, self.sizes);
-        let (mut sparse, mut merge, mut garbage, mut live) = (Vec::new(), SortedSet::new(), 0, 0);
+        let (mut sparse, mut merge, mut garbage, mut live) = (Vec::new(), BTreeSet::new(), 0, 0);
         for (&segment, &length) in self.segments.range(..=newest) {
             let Use { bytes, neighbours, .. } = used.get(&segment).copied().unwrap_or_default();
             live += bytes.min(length);
@@ -346,7 +344,7 @@ impl Survey {
         }
     }
 
-    fn items_in(&self, selection: &Selection, merge: &SortedSet<u32>) -> VecDeque<(u64, Item)> {
+    fn items_in(&self, selection: &Selection, merge: &BTreeSet<u32>) -> VecDeque<(u64, Item)> {
         let mut queue = VecDeque::new();
         for (&number, group) in &self.state.groups {
             visit_log(group, |item, extent| {

@@ -3,10 +3,10 @@
 //! Upstream: `rebuildStateFromBufLocked` in `server/filestore.go`, which cuts a block at its first
 //! bad record. Here only an interrupted last write is tolerated.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use jetwake::sorted::SortedMap;
 use jetwake::wire::file_store::{
     Checksum, Cursor, End, Index, Record, decode_block, decode_record, is_torn,
 };
@@ -19,7 +19,7 @@ pub(super) struct Blocks {
     /// The directory of the stream or group.
     owner: PathBuf,
     pub(super) dir: PathBuf,
-    files: SortedMap<u64, PathBuf>,
+    files: BTreeMap<u64, PathBuf>,
     keys: StoreKeys,
 }
 

@@ -1,8 +1,8 @@
 //! The assignments of a cluster, as one server's meta group has them.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use jetwake::sorted::SortedMap;
 use jetwake::wire::{
     ClientInfo, ConsumerAssignment, MetaOp, MetaSnapshot, PeerState, StreamAssignment,
 };
@@ -66,7 +66,7 @@ impl Catalog {
         let (key, unsupported) = (key_of(&client, &config.name), unsupported.map(|it| it.reason));
         let definition =
             Definition { config, created, group: group.name, peers: group.peers, unsupported };
-        let consumers = self.streams.remove(&key).map_or_else(SortedMap::new, |old| old.consumers);
+        let consumers = self.streams.remove(&key).map_or_else(BTreeMap::new, |old| old.consumers);
         let account = ClientInfo::account_of(client.as_ref()).into();
         self.streams.insert(key.clone(), StreamEntry { account, definition, consumers });
         key

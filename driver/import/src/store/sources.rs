@@ -2,9 +2,9 @@
 //!
 //! Upstream: `streamAndSeq` in `server/stream.go`, and `decodeSourcesState` in `server/filestore.go`.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use jetwake::sorted::SortedMap;
 use jetwake::stream::header_field;
 use jetwake::wire::file_store::{Cursor, Record};
 use jetwake::wire::{StreamConfig, StreamSource};
@@ -20,7 +20,7 @@ const MAX_UNCONFIGURED: usize = 1024;
 pub(crate) struct Sources {
     sources: Vec<StreamSource>,
     /// The last `Nats-Stream-Source` for each origin, filter and destination, and its message's sequence.
-    fields: SortedMap<String, (String, u64)>,
+    fields: BTreeMap<String, (String, u64)>,
     /// The first sequence that `sources.db` does not cover; zero without that file.
     next: u64,
     /// The number of records that are no removals, and the latest time of any.
@@ -124,7 +124,7 @@ impl Sources {
 
     /// One `Nats-Stream-Source` a line, if the stream has sources. The `resolved` positions come last,
     /// and so prevail.
-    pub(crate) fn lines(&self, resolved: Option<&SortedMap<String, u64>>) -> Option<String> {
+    pub(crate) fn lines(&self, resolved: Option<&BTreeMap<String, u64>>) -> Option<String> {
         let found = self.fields.values().map(|(field, _)| format!("{field}\n"));
         let resolved = resolved.into_iter().flatten().filter_map(|(source, position)| {
             let (origin, subjects) = source.split_once(' ')?;

@@ -1,12 +1,11 @@
 //! Accepts and serves incoming connections from peers and clients.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use jetwake::ids::PeerId;
-use jetwake::sorted::SortedMap;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -142,7 +141,7 @@ impl Handshakes {
 
 /// The current incoming connection of each peer.
 #[derive(Default)]
-struct Incoming(Mutex<SortedMap<PeerId, Arc<Notify>>>);
+struct Incoming(Mutex<BTreeMap<PeerId, Arc<Notify>>>);
 
 impl Incoming {
     /// Registers a peer's connection and closes its previous one, which is most likely dead. The

@@ -40,7 +40,7 @@ mod thread;
 pub mod tls;
 mod trust;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +48,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use jetwake::command::Destination;
 use jetwake::ids::PeerId;
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::subject::Subject;
 use thiserror::Error;
 use tokio::sync::{mpsc, watch};
@@ -231,11 +230,11 @@ struct Shared {
     bounds: Arc<Bounds>,
     seed: u64,
     /// The peers that are dialed. Only a reload takes the write lock.
-    peers: watch::Sender<SortedMap<PeerId, Arc<PeerLink>>>,
+    peers: watch::Sender<BTreeMap<PeerId, Arc<PeerLink>>>,
     /// The names of all peers, including those reached through a NATS server.
     peer_names: watch::Sender<Vec<String>>,
     /// The peers whose hosts have refused a connection since the start.
-    refusing: watch::Sender<SortedSet<PeerId>>,
+    refusing: watch::Sender<BTreeSet<PeerId>>,
     dials_peers: bool,
     drops: Arc<Drops>,
     inbound: mpsc::Sender<Inbound>,
@@ -251,7 +250,7 @@ struct Shared {
 pub struct Transport {
     shared: Arc<Shared>,
     peer_names: watch::Receiver<Vec<String>>,
-    refusing: watch::Receiver<SortedSet<PeerId>>,
+    refusing: watch::Receiver<BTreeSet<PeerId>>,
     nats: Option<Arc<nats::PeersLink>>,
     clients: Option<nats::ClientsLink>,
     local: Option<Box<dyn LocalClients>>,

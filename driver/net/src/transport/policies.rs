@@ -1,6 +1,6 @@
 //! The certificate policies of a chain (RFC 5280, section 6.1). webpki ignores them, and Go does not.
 
-use jetwake::sorted::SortedSet;
+use std::collections::BTreeSet;
 
 use x509_parser::prelude::{ParsedExtension, X509Certificate};
 
@@ -12,7 +12,7 @@ const ANY: &[u8] = &[0x55, 0x1d, 0x20, 0x00];
 pub(super) fn has_required_policy(chain: &[X509Certificate<'_>]) -> bool {
     // The further certificates until a policy is required, `ANY` stops counting, and mappings do.
     let [mut explicit, mut any, mut mapping] = [u32::MAX; 3];
-    let mut valid = SortedSet::from([ANY]);
+    let mut valid = BTreeSet::from([ANY]);
     for (position, certificate) in chain.iter().enumerate() {
         let is_last = position + 1 == chain.len();
         let counts = is_last || certificate.subject() != certificate.issuer();
@@ -21,7 +21,7 @@ pub(super) fn has_required_policy(chain: &[X509Certificate<'_>]) -> bool {
             ParsedExtension::CertificatePolicies(policies) => &policies[..],
             _ => &[],
         });
-        let mut own: SortedSet<_> = own.map(|it| it.policy_id.as_bytes()).collect();
+        let mut own: BTreeSet<_> = own.map(|it| it.policy_id.as_bytes()).collect();
         let inherits = own.remove(ANY) && (any > 0 || !counts);
         own.retain(|policy| valid.contains(policy) || valid.contains(ANY));
         own.extend(valid.iter().filter(|_| inherits));

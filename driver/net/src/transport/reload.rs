@@ -1,11 +1,10 @@
 //! Changes the certificates and peers of a running transport.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use jetwake::ids::PeerId;
-use jetwake::sorted::SortedSet;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -155,7 +154,7 @@ impl Shared {
 /// Runs one dialing task for each peer, including peers that are added later.
 pub(super) async fn dial_peers(shared: Arc<Shared>) {
     let (mut peers, mut seen, mut tasks) =
-        (shared.peers.subscribe(), SortedSet::new(), JoinSet::new());
+        (shared.peers.subscribe(), BTreeSet::new(), JoinSet::new());
     loop {
         for &id in peers.borrow_and_update().keys().filter(|id| seen.insert(**id)) {
             let task = keep_connected(id, Arc::clone(&shared));

@@ -2,9 +2,9 @@
 //!
 //! webpki applies only the first list with an issuer's name, and none to a certificate in the file.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use jetwake::sorted::SortedMap;
 use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use x509_parser::prelude::{X509Certificate, X509Error, parse_x509_certificate, parse_x509_crl};
 
@@ -19,7 +19,7 @@ type Serial = (Vec<u8>, Vec<u8>);
 #[derive(Debug, Default)]
 pub(super) struct Revocations {
     /// For each serial, the positions in `signers` of the lists that name it.
-    serials: SortedMap<Serial, Vec<usize>>,
+    serials: BTreeMap<Serial, Vec<usize>>,
     /// The certificate that has signed each list, if it is in the file.
     signers: Vec<Option<CertificateDer<'static>>>,
     /// The certificates in the file whose issuers there are all revoked.

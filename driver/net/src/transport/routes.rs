@@ -3,13 +3,13 @@
 //! A route begins with a fixed prefix in plain text, so that the listener can pass the socket to the
 //! routers' thread before the TLS handshake. Of two nodes, the one with the lower name dials.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use jetwake::ids::PeerId;
-use jetwake::sorted::SortedMap;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc, watch};
@@ -135,7 +135,7 @@ impl Routes {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let (mut peers, mut dialed) = (self.shared.peers.subscribe(), SortedMap::new());
+        let (mut peers, mut dialed) = (self.shared.peers.subscribe(), BTreeMap::new());
         let (mut tasks, current) = (JoinSet::new(), watch::Sender::new(Arc::clone(&self.shared)));
         peers.mark_changed();
         loop {

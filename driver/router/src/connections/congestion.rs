@@ -8,10 +8,10 @@
 //!
 //! Nobody else waits for a silent node. Its route is closed if it outgrows its limit or the memory.
 
+use std::collections::BTreeMap;
 use std::mem::take;
 
 use jetwake::ledger::Part;
-use jetwake::sorted::SortedMap;
 
 use super::Connections;
 use crate::accounts::Space;
@@ -49,9 +49,9 @@ pub(crate) enum Wait {
 /// The bytes that were added to a route since it became congested.
 #[derive(Debug, Default)]
 pub(crate) struct Excess {
-    clients: SortedMap<ConnectionId, usize>,
-    accounts: SortedMap<Space, usize>,
-    deliveries: SortedMap<Space, usize>,
+    clients: BTreeMap<ConnectionId, usize>,
+    accounts: BTreeMap<Space, usize>,
+    deliveries: BTreeMap<Space, usize>,
 }
 
 /// The effects of the current input.

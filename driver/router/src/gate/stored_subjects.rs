@@ -3,7 +3,8 @@
 //! A side that may create the consumer itself may read the message. So its mirrors and sources work although
 //! their subjects must not cross. A side that may only pull from the consumer gets what a client would.
 
-use jetwake::sorted::SortedSet;
+use std::collections::BTreeSet;
+
 use jetwake::subject::matches;
 
 use super::{Cleared, Gate};
@@ -83,7 +84,7 @@ impl Gate<'_> {
         client: &'a Client,
         leaf: &'a Leaf,
         message: &Cleared<'_>,
-    ) -> SortedSet<Api<'a>> {
+    ) -> BTreeSet<Api<'a>> {
         if message.provenance.is_imported {
             let own = self.imports.all_services().filter(|bridge| bridge.importer == client.space);
             return own.map(|bridge| Api::Imported(bridge.exporter)).collect();
@@ -96,7 +97,7 @@ impl Gate<'_> {
             let others = named.filter(|domain| *domain != self.identity.domain);
             return others.chain([UNNAMED_DOMAIN]).map(Api::Domain).collect();
         }
-        SortedSet::from_iter([Api::Own])
+        BTreeSet::from_iter([Api::Own])
     }
 
     /// The subjects by which an account can make a call, such as `CONSUMER.CREATE.S`, in an API.

@@ -1,9 +1,9 @@
 //! Changes the accounts, their imports and their limits while the router runs.
 
+use std::collections::BTreeMap;
 use std::mem::replace;
 
 use jetwake::Time;
-use jetwake::sorted::SortedMap;
 
 use super::Router;
 use crate::Sharing;
@@ -77,7 +77,7 @@ impl Router {
     }
 
     fn limit_accounts(&mut self, kind: Kind, limits: &mut dyn Iterator<Item = (&str, usize)>) {
-        let limits: SortedMap<_, _> =
+        let limits: BTreeMap<_, _> =
             limits.filter_map(|(name, most)| Some((self.accounts.known(name)?, most))).collect();
         let Consequences { announcements, to_close } =
             self.account_limits.replace(kind, &limits, &self.connections);

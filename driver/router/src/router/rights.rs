@@ -2,11 +2,11 @@
 //!
 //! Invariant: none of them outlasts a right on which it depends.
 
+use std::collections::BTreeSet;
 use std::mem::take;
 use std::ops::RangeInclusive;
 
 use jetwake::event::ClientEvent;
-use jetwake::sorted::SortedSet;
 
 use super::Router;
 use crate::ConnectionId;
@@ -107,7 +107,7 @@ impl Router {
         if departures.is_empty() {
             return;
         }
-        let mut numbers = SortedSet::new();
+        let mut numbers = BTreeSet::new();
         for Departure { key, space, puller, .. } in departures {
             numbers.insert(key.number);
             if let Some(puller) = puller {

@@ -1,13 +1,12 @@
 //! Finds the imports that lead back to themselves.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-use jetwake::sorted::{SortedMap, SortedSet};
 
 use super::{Grant, SharingKind};
 
 /// The positions of each account's imports of one kind.
-type Importers<'a> = SortedMap<(SharingKind, &'a str), Vec<usize>>;
+type Importers<'a> = BTreeMap<(SharingKind, &'a str), Vec<usize>>;
 
 /// The positions, in order, of imports without which no cycle remains. An account that imports from itself
 /// forms none.
@@ -34,7 +33,7 @@ pub(super) fn find(grants: &[Arc<Grant>]) -> Vec<usize> {
 /// Follows the subjects of an import through the imports of its exporter, and so on.
 fn returns(grants: &[Arc<Grant>], importers: &Importers<'_>, start: usize) -> bool {
     let mut open = vec![(start, grants[start].rename.remote().as_bytes().to_vec())];
-    let mut visited = SortedSet::new();
+    let mut visited = BTreeSet::new();
     while let Some((position, filter)) = open.pop() {
         let Grant { kind, exporter, .. } = &*grants[position];
         for &next in importers.get(&(*kind, exporter)).into_iter().flatten() {

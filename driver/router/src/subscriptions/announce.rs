@@ -2,10 +2,10 @@
 //!
 //! Invariant: no connection learns of its own cluster's subscriptions, so an interest cannot keep itself alive.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
 use bytes::Bytes;
-use jetwake::sorted::{SortedMap, SortedSet};
 
 use super::Subscriptions;
 use crate::ConnectionId;
@@ -30,17 +30,17 @@ const MONITORING: [&str; 2] = ["$SYS.REQ.SERVER.>", "$SYS.REQ.ACCOUNT.*.*"];
 /// An account that has leaf connections here.
 #[derive(Debug, Default)]
 struct Branch {
-    connections: SortedSet<ConnectionId>,
+    connections: BTreeSet<ConnectionId>,
     /// The subject whose subscription shows a loop if it comes back.
     loop_subject: Bytes,
     /// The subjects and queue groups that the server takes without a subscription.
-    standing: SortedSet<(Bytes, Bytes)>,
+    standing: BTreeSet<(Bytes, Bytes)>,
 }
 
 /// The leaf connections that have completed their handshake, by their accounts.
 #[derive(Debug, Default)]
 pub(crate) struct Branches {
-    all: SortedMap<Space, Branch>,
+    all: BTreeMap<Space, Branch>,
     /// The memory of all interests and announcements.
     bytes: usize,
 }
@@ -73,7 +73,7 @@ impl Branches {
 #[derive(Default)]
 struct Tally {
     total: u64,
-    by_origin: SortedMap<ClusterId, u64>,
+    by_origin: BTreeMap<ClusterId, u64>,
 }
 
 impl Tally {
@@ -204,9 +204,9 @@ impl Subscriptions<'_> {
     }
 
     /// What the server takes in an account without a subscription.
-    fn standing(&self, space: Space, loop_subject: Bytes) -> SortedSet<(Bytes, Bytes)> {
+    fn standing(&self, space: Space, loop_subject: Bytes) -> BTreeSet<(Bytes, Bytes)> {
         let plain = |subject: String| (Bytes::from(subject), Bytes::new());
-        let mut all = SortedSet::from_iter([(loop_subject, Bytes::new())]);
+        let mut all = BTreeSet::from_iter([(loop_subject, Bytes::new())]);
         all.extend(self.imports.entrances(space).map(|subject| plain(subject.into())));
         let domain = &self.identity.domain;
         // An account without JetStream may import the API.

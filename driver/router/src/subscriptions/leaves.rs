@@ -1,8 +1,8 @@
 //! The subscriptions behind leaf connections: those of this server, and those of the other hubs of its cluster.
 
+use std::collections::BTreeMap;
 use std::mem::take;
 
-use jetwake::sorted::SortedMap;
 use jetwake::subject::{is_valid_filter, is_valid_publish};
 
 use super::Subscriptions;
@@ -14,8 +14,8 @@ use crate::subjects::GATEWAY;
 use crate::table::{Entry, Key, Orphan};
 
 /// The weight of each cluster among this server's spokes.
-pub(super) fn weights_of_spokes(entry: &Entry) -> SortedMap<ClusterId, u32> {
-    let mut weights = SortedMap::<_, u32>::new();
+pub(super) fn weights_of_spokes(entry: &Entry) -> BTreeMap<ClusterId, u32> {
+    let mut weights = BTreeMap::<_, u32>::new();
     for interest in entry.leaves.iter().filter(|interest| interest.side == Side::Spoke) {
         let sum = weights.entry(interest.origin).or_default();
         *sum = sum.saturating_add(interest.weight).min(MAX_WEIGHT);

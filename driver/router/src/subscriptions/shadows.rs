@@ -4,9 +4,8 @@
 //! the imports that a message takes, and shows the exporter's JetStream that a consumer has a reader, and
 //! whether that keeps up. Each server derives the shadows by itself, so none is announced.
 
+use std::collections::BTreeSet;
 use std::mem::take;
-
-use jetwake::sorted::SortedSet;
 
 use super::Subscriptions;
 use crate::imports::Bridge;
@@ -18,14 +17,14 @@ const LINK_BYTES: u64 = 96;
 #[derive(Debug, Default)]
 pub(crate) struct Shadows {
     /// The shadow, the position of the import, and the importer's entry.
-    by_shadow: SortedSet<(usize, usize, usize)>,
+    by_shadow: BTreeSet<(usize, usize, usize)>,
     /// The same in reverse order.
-    by_original: SortedSet<(usize, usize, usize)>,
+    by_original: BTreeSet<(usize, usize, usize)>,
 }
 
 /// The other two members of the triples that begin with an entry.
 fn of(
-    set: &SortedSet<(usize, usize, usize)>,
+    set: &BTreeSet<(usize, usize, usize)>,
     entry: usize,
 ) -> impl Iterator<Item = (usize, usize)> {
     let range = set.range((entry, 0, 0)..(entry + 1, 0, 0));

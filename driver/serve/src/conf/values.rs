@@ -2,10 +2,9 @@
 //! fault, so that one run lists them all.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use jetwake::sorted::SortedSet;
 use jetwake_net::text::{number, printable};
 
 use super::syntax::{Key, Kind, Value};
@@ -240,7 +239,7 @@ fn is_same(a: &Value, b: &Value) -> bool {
 }
 
 /// The kinds of guard in a value, as positions in [`GUARDS`].
-fn guards_in(value: &Value) -> SortedSet<usize> {
+fn guards_in(value: &Value) -> BTreeSet<usize> {
     let of_entry = |(key, value): &(Key, Value)| {
         let is_off = matches!(&value.kind, Kind::Text(text)
             if ["", "false", "off", "no"].contains(&&*text.to_lowercase()));
@@ -250,7 +249,7 @@ fn guards_in(value: &Value) -> SortedSet<usize> {
         own.chain(guards_in(value)).collect::<Vec<_>>()
     };
     match &value.kind {
-        Kind::Text(_) => SortedSet::new(),
+        Kind::Text(_) => BTreeSet::new(),
         Kind::List(items) => items.iter().flat_map(guards_in).collect(),
         Kind::Block(entries) => entries.iter().flat_map(of_entry).collect(),
     }

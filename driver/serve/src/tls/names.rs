@@ -1,8 +1,7 @@
 //! Finds the user that a client's certificate names. Upstream: `checkClientTLSCertSubject` in `auth.go`.
 
+use std::collections::BTreeMap;
 use std::mem::take;
-
-use jetwake::sorted::SortedMap;
 
 use data_encoding::HEXLOWER_PERMISSIVE;
 use x509_parser::asn1_rs::Tag;
@@ -135,9 +134,9 @@ fn escaped(value: &str) -> String {
 /// The positions of the users that a certificate can name.
 #[derive(Default)]
 pub(crate) struct Names {
-    by_text: SortedMap<String, usize>,
-    by_subject: SortedMap<Subject, usize>,
-    by_sorted_subject: SortedMap<Subject, usize>,
+    by_text: BTreeMap<String, usize>,
+    by_subject: BTreeMap<Subject, usize>,
+    by_sorted_subject: BTreeMap<Subject, usize>,
 }
 
 impl Names {

@@ -1,7 +1,7 @@
 //! The state machines of a node: opens and closes them with their groups, and passes on their commands
 //! and events.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -11,7 +11,6 @@ use jetwake::event::Event;
 use jetwake::ids::{GroupId, GroupName, RequestId};
 use jetwake::machine::{Directory, MachineError};
 use jetwake::node::Node;
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::wire::ApiError;
 use tokio::sync::mpsc;
 
@@ -44,15 +43,15 @@ pub(crate) struct Machines {
     pub(super) directory: Option<PathBuf>,
     /// The state machines of the configuration, until the node starts.
     pub(super) configured: Vec<(GroupId, Opener)>,
-    pub(super) kinds: SortedMap<String, Kind>,
+    pub(super) kinds: BTreeMap<String, Kind>,
     /// The group of the servers' addresses.
     servers: Option<GroupId>,
     pub(super) waiters: Waiters,
-    hosted: SortedMap<GroupId, Hosted>,
+    hosted: BTreeMap<GroupId, Hosted>,
     /// The locks of closed state machines whose threads may still use their databases.
-    closing: SortedMap<Arc<str>, Weak<Mutex<()>>>,
+    closing: BTreeMap<Arc<str>, Weak<Mutex<()>>>,
     /// The state machines on the loop that may have events.
-    ready: SortedSet<GroupId>,
+    ready: BTreeSet<GroupId>,
     sender: mpsc::UnboundedSender<(GroupId, Note)>,
     /// The notes from threads. Each follows from a command of the node, which bounds them.
     notes: mpsc::UnboundedReceiver<(GroupId, Note)>,

@@ -3,12 +3,12 @@
 //! They wait on the event loop, so a state machine that has stalled cannot delay their errors.
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use jetwake::event::Address;
 use jetwake::ids::{GroupId, Index, RequestId};
-use jetwake::sorted::SortedMap;
 use jetwake::time::Time;
 use tokio::sync::oneshot;
 
@@ -69,9 +69,9 @@ impl Waiter {
 pub(super) struct Waiters {
     last: u64,
     /// Each with its deadline and its state machine's group. Later ids have later deadlines.
-    timed: SortedMap<RequestId, (Time, Option<GroupId>, Waiter)>,
+    timed: BTreeMap<RequestId, (Time, Option<GroupId>, Waiter)>,
     /// The calls that copy data, and last as long as that takes.
-    untimed: SortedMap<RequestId, Waiter>,
+    untimed: BTreeMap<RequestId, Waiter>,
 }
 
 impl Waiters {

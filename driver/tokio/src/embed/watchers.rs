@@ -1,10 +1,11 @@
 //! Tells the handles of changes to a group's leadership and status.
 
+use std::collections::BTreeMap;
+
 use jetwake::command::Leadership;
 use jetwake::ids::{GroupId, PeerId};
 use jetwake::node::Node;
 use jetwake::node::names::Names;
-use jetwake::sorted::SortedMap;
 use tokio::sync::watch;
 
 use super::machines::Machines;
@@ -12,8 +13,8 @@ use super::{GroupStatus, Leader};
 
 #[derive(Default)]
 pub(super) struct Watchers {
-    leaders: SortedMap<GroupId, (Leadership, watch::Sender<Leader>)>,
-    statuses: SortedMap<GroupId, watch::Sender<GroupStatus>>,
+    leaders: BTreeMap<GroupId, (Leadership, watch::Sender<Leader>)>,
+    statuses: BTreeMap<GroupId, watch::Sender<GroupStatus>>,
 }
 
 impl Watchers {

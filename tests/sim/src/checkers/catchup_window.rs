@@ -3,10 +3,11 @@
 //!
 //! Between jetwake nodes, an ack subject names all bytes of its catchup so far.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use jetwake::command::Command;
 use jetwake::limits::Limits;
-use jetwake::sorted::SortedMap;
 
 use super::{Rule, Scene, Seen, Sight};
 use crate::network::Machine;
@@ -21,7 +22,7 @@ const SLACK: u64 = 24 * 1024;
 #[derive(Debug)]
 pub(super) struct CatchupWindow {
     most: u64,
-    acked: SortedMap<Bytes, u64>,
+    acked: BTreeMap<Bytes, u64>,
 }
 
 impl CatchupWindow {
@@ -30,7 +31,7 @@ impl CatchupWindow {
         let (share, read) = (limits.stream_catchup_bytes.get(), limits.load.get());
         let share = share.max(read);
         let most = share.saturating_add(read.min(2 * SLACK) + SLACK);
-        Self { most, acked: SortedMap::new() }
+        Self { most, acked: BTreeMap::new() }
     }
 }
 

@@ -3,16 +3,17 @@
 //! Both depend only on the log. So of any two replicas at any two times, the one with the higher
 //! applied index has values at least as high. A restarted replica may start lower.
 
+use std::collections::BTreeMap;
+
 use jetwake::consumer::Consumer;
 use jetwake::ids::{GroupId, Index};
-use jetwake::sorted::SortedMap;
 use jetwake::wire::{ConsumerState, SequencePair};
 
 use crate::network::Machine;
 
 /// The observation with the highest applied index, for each consumer.
 #[derive(Debug, Default)]
-pub struct ConsumerFloors(SortedMap<GroupId, Seen>);
+pub struct ConsumerFloors(BTreeMap<GroupId, Seen>);
 
 #[derive(Clone, Copy, Debug)]
 struct Seen {

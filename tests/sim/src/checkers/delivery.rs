@@ -1,8 +1,9 @@
 //! The promises of a consumer, checked against its committed log, the messages that its leaders
 //! send, and the acks of its clients.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use jetwake::ids::{Sequence, Term};
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::subject::matches;
 use jetwake::wire::{AckPolicy, ConsumerConfig, ConsumerOp, ConsumerState, DeliverPolicy};
 
@@ -52,30 +53,30 @@ pub(crate) struct Deliveries {
     /// Whether a client has asked to remove [`OPTIONAL`] from its filters.
     pub(crate) was_narrowed: bool,
     /// From the log: the messages that wait for earlier ones of their key.
-    deferred: SortedSet<Sequence>,
+    deferred: BTreeSet<Sequence>,
     /// From the log: the reservations that were not withdrawn, by sequence and time.
-    reserved: SortedSet<(Sequence, i64)>,
+    reserved: BTreeSet<(Sequence, i64)>,
     /// From the log: the last message that was delivered.
     last: Sequence,
     /// From the log: the unacknowledged messages, each with its first consumer sequence.
-    pending: SortedMap<Sequence, Sequence>,
+    pending: BTreeMap<Sequence, Sequence>,
     /// From the log: the number of deliveries of each message.
-    counts: SortedMap<Sequence, u64>,
+    counts: BTreeMap<Sequence, u64>,
     /// From the log: the acknowledged messages.
-    acked: SortedSet<Sequence>,
+    acked: BTreeSet<Sequence>,
     /// The number of times that a leader sent each message.
-    sent: SortedMap<Sequence, u64>,
+    sent: BTreeMap<Sequence, u64>,
     /// The messages that a leader sent with a count of one, by sequence and time.
-    sent_first: SortedSet<(Sequence, i64)>,
+    sent_first: BTreeSet<(Sequence, i64)>,
     /// The last consumer sequence of each leadership. A leader drops deliveries while it has no
     /// connection, so each connection starts over.
-    numbers: SortedMap<(Term, Connection), u64>,
+    numbers: BTreeMap<(Term, Connection), u64>,
     /// The first term in which a leader confirmed each message's ack.
-    confirmed: SortedMap<Sequence, Term>,
+    confirmed: BTreeMap<Sequence, Term>,
     /// The messages that a client has acknowledged or terminated.
-    pub(crate) answered: SortedSet<Sequence>,
+    pub(crate) answered: BTreeSet<Sequence>,
     /// The messages with which the consumer may have finished before it recovered from a loss.
-    excused: SortedSet<Sequence>,
+    excused: BTreeSet<Sequence>,
     /// Whether it is an emptied consumer of new messages that has yet to commit its position.
     starts_over: bool,
     /// That position. The stream may have applied more of its log since the rules resumed.

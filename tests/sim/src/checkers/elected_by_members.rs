@@ -1,8 +1,9 @@
 //! A leader has the votes of a majority of the members according to its own log.
 
+use std::collections::BTreeMap;
+
 use jetwake::command::Command;
 use jetwake::ids::{GroupId, Term};
-use jetwake::sorted::SortedMap;
 
 use super::{Rule, Scene, Seen, Sight};
 use crate::membership::Voters;
@@ -12,7 +13,7 @@ use crate::records;
 #[derive(Debug, Default)]
 pub(super) struct ElectedByMembers {
     /// For each candidate and term, a bit for every machine that granted its vote.
-    votes: SortedMap<(GroupId, Machine, Term), u64>,
+    votes: BTreeMap<(GroupId, Machine, Term), u64>,
 }
 
 impl Rule for ElectedByMembers {

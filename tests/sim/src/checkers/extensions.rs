@@ -1,8 +1,9 @@
 //! The promises of order by key and of dead letters, checked against a consumer's committed log.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use jetwake::ids::Sequence;
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::wire::{ConsumerConfig, ConsumerOp};
 
 use super::acked_kept::Contents;
@@ -29,15 +30,15 @@ pub(crate) struct Extensions {
     limit: Option<usize>,
     has_letters: bool,
     /// The messages that were delivered, by subject.
-    begun: SortedMap<Bytes, SortedSet<Sequence>>,
+    begun: BTreeMap<Bytes, BTreeSet<Sequence>>,
     /// The first consumer sequence of each message that is not settled.
-    pending: SortedMap<Sequence, Sequence>,
+    pending: BTreeMap<Sequence, Sequence>,
     /// The messages that became dead letters.
-    dead: SortedSet<Sequence>,
+    dead: BTreeSet<Sequence>,
     /// Those that the consumer has not released yet.
-    held: SortedSet<Sequence>,
+    held: BTreeSet<Sequence>,
     /// The messages whose letters a loss may have repeated, or hidden from the checker.
-    excused: SortedSet<Sequence>,
+    excused: BTreeSet<Sequence>,
 }
 
 impl Extensions {
@@ -54,8 +55,8 @@ impl Extensions {
     /// Starts over after the consumer's loss, before which it may have finished the `excused` messages.
     pub(crate) fn resume(
         &mut self,
-        pending: &SortedMap<Sequence, Sequence>,
-        excused: &SortedSet<Sequence>,
+        pending: &BTreeMap<Sequence, Sequence>,
+        excused: &BTreeSet<Sequence>,
         stored: &Contents,
     ) {
         if self.has_letters {
@@ -174,7 +175,7 @@ impl Extensions {
 
     /// Checks that each letter so far is the only one of a dead message.
     pub(crate) fn check_letters(&self, streams: &Streams<'_>) -> Result<(), Broken> {
-        let mut seen = SortedSet::new();
+        let mut seen = BTreeSet::new();
         for (sequence, payload) in
             self.letters(streams).filter(|(at, _)| !self.excused.contains(at))
         {

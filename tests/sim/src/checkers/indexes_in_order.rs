@@ -1,10 +1,11 @@
 //! The applied index is at most the commit index, which is at most the last index. While a process
 //! runs, its applied index, commit index and term never decrease.
 
+use std::collections::BTreeMap;
+
 use jetwake::command::{Command, LogChange, Role};
 use jetwake::event::RecoveryStatus;
 use jetwake::ids::{GroupId, Index, Term};
-use jetwake::sorted::SortedMap;
 
 use super::{Rule, Scene, Seen, Sight};
 use crate::network::Machine;
@@ -12,7 +13,7 @@ use crate::network::Machine;
 /// The last status of each group in each process.
 #[derive(Debug, Default)]
 pub(super) struct IndexesInOrder {
-    stands: SortedMap<(Machine, GroupId), (u32, Indexes)>,
+    stands: BTreeMap<(Machine, GroupId), (u32, Indexes)>,
 }
 
 #[derive(Clone, Copy, Debug)]

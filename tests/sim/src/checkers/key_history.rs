@@ -4,8 +4,9 @@
 //! revision before it. A refused write must never be stored, and the revision in its refusal must
 //! not be older than one that any client knew before the write began. Neither may that of a get.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
-use jetwake::sorted::{SortedMap, SortedSet};
 
 pub(crate) const RULE: &str = "a key's history is linearizable";
 
@@ -32,24 +33,24 @@ struct Write {
 /// The writes of all clients, by their publish numbers.
 #[derive(Debug, Default)]
 pub(crate) struct KeyHistory {
-    writes: SortedMap<u64, Write>,
-    floors: SortedMap<Bytes, u64>,
+    writes: BTreeMap<u64, Write>,
+    floors: BTreeMap<Bytes, u64>,
     /// The answered gets: the key, its latest known revision when the get began, and the result.
     gets: Vec<(Bytes, u64, u64)>,
     /// The number of the first request since the bucket recovered from a loss.
     first: u64,
     /// The key of each revision that it had then.
-    inherited: SortedMap<u64, Bytes>,
+    inherited: BTreeMap<u64, Bytes>,
     /// The same for its unreadable revisions. Each counts until a read finds the damage, and
     /// again if the disk recovers, but not after the key's next write.
-    pub(crate) unreadable: SortedMap<u64, Bytes>,
+    pub(crate) unreadable: BTreeMap<u64, Bytes>,
     /// The writes that a log held then. Each was accepted before, and may expect a revision that is lost.
-    pub(crate) logged: SortedSet<u64>,
+    pub(crate) logged: BTreeSet<u64>,
 }
 
 impl KeyHistory {
     /// Starts over after a loss, from these revisions and the request with the number `first`.
-    pub(crate) fn resume(&mut self, first: u64, inherited: SortedMap<u64, Bytes>) {
+    pub(crate) fn resume(&mut self, first: u64, inherited: BTreeMap<u64, Bytes>) {
         self.floors = inherited.iter().map(|(revision, key)| (key.clone(), *revision)).collect();
         self.gets.clear();
         self.first = first;
@@ -95,8 +96,8 @@ impl KeyHistory {
     }
 
     /// Checks the responses against the bucket: the publish number of every revision of its current history.
-    pub(crate) fn check(&self, stored: &SortedMap<u64, u64>) -> Result<(), String> {
-        let mut latest: SortedMap<_, _> =
+    pub(crate) fn check(&self, stored: &BTreeMap<u64, u64>) -> Result<(), String> {
+        let mut latest: BTreeMap<_, _> =
             self.inherited.iter().map(|(at, key)| (key, *at)).collect();
         for (revision, number) in stored {
             let write =
@@ -165,7 +166,7 @@ mod tests {
     fn no_get_returns_an_unreadable_revision_once_the_key_is_written_again() {
         for is_written in [false, true] {
             let mut history = KeyHistory::default();
-            history.resume(3, SortedMap::new());
+            history.resume(3, BTreeMap::new());
             history.unreadable.insert(2, "key".into());
             history.begin(3, "key".into(), 0);
             if is_written {
@@ -181,7 +182,7 @@ mod tests {
         for is_logged in [false, true] {
             let mut history = KeyHistory::default();
             history.begin(2, "key".into(), 1);
-            history.resume(3, SortedMap::new());
+            history.resume(3, BTreeMap::new());
             history.logged.extend(is_logged.then_some(2));
             assert_eq!(history.check(&[(2, 2)].into()).is_ok(), is_logged);
         }

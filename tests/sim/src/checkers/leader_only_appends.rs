@@ -1,15 +1,16 @@
 //! A leader never removes or replaces a record of its own log.
 
+use std::collections::BTreeMap;
+
 use jetwake::command::{Command, LogChange, Report, Role};
 use jetwake::ids::GroupId;
-use jetwake::sorted::SortedMap;
 
 use super::{Rule, Scene, Seen, Sight};
 use crate::network::Machine;
 
 #[derive(Debug, Default)]
 pub(super) struct LeaderOnlyAppends {
-    roles: SortedMap<(Machine, GroupId), Role>,
+    roles: BTreeMap<(Machine, GroupId), Role>,
 }
 
 impl Rule for LeaderOnlyAppends {

@@ -1,6 +1,7 @@
 //! The rules that must always hold, one in each file. Most check every command before it is
 //! performed. The others run at the end, after the faults.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
@@ -10,7 +11,6 @@ use jetwake::event::Opened;
 use jetwake::ids::{GroupId, GroupName, Index, PeerId, Term};
 use jetwake::limits::Limits;
 use jetwake::raft::Status;
-use jetwake::sorted::SortedMap;
 use jetwake::subject::Subject;
 use jetwake::time::Time;
 use rustc_hash::FxBuildHasher;
@@ -349,7 +349,7 @@ fn all(limits: &Limits) -> Vec<Box<dyn Checker>> {
 /// Maps reply subjects to their group and kind of request, as learned from the requests.
 #[derive(Debug, Default)]
 pub struct Inboxes {
-    names: SortedMap<Bytes, GroupId>,
+    names: BTreeMap<Bytes, GroupId>,
     entries: HashMap<Subject, GroupId, FxBuildHasher>,
     votes: HashMap<Subject, (GroupId, Machine), FxBuildHasher>,
 }

@@ -1,7 +1,8 @@
 //! At the end, no replica has a message id twice, unless the messages came from different sources.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use jetwake::ids::Sequence;
-use jetwake::sorted::{SortedMap, SortedSet};
 
 use super::acked_kept::Contents;
 use crate::network::Machine;
@@ -19,9 +20,9 @@ pub fn check(machine: Machine, contents: &Contents) -> Result<(), String> {
 pub(crate) fn check_sourced(
     machine: Machine,
     contents: &Contents,
-    went_back: Option<&SortedSet<Sequence>>,
+    went_back: Option<&BTreeSet<Sequence>>,
 ) -> Result<(), String> {
-    let mut held = SortedMap::new();
+    let mut held = BTreeMap::new();
     for (sequence, message) in contents {
         let Some(id) = message.message_id() else { continue };
         let text = id.escape_ascii().to_string();
@@ -52,7 +53,7 @@ mod tests {
     fn a_source_may_repeat_a_message_only_after_it_went_back() {
         let twice = contents(&[(1, "a"), (2, "b"), (7, "a")]);
         for (end, is_allowed) in [(0, false), (1, true), (6, true), (7, false)] {
-            let went_back = SortedSet::from_iter([Sequence::new(end)]);
+            let went_back = BTreeSet::from_iter([Sequence::new(end)]);
             let found = check_sourced(Machine(0), &twice, Some(&went_back));
             assert_eq!(found.is_ok(), is_allowed, "{end}");
         }

@@ -1,7 +1,8 @@
 //! Each term has at most one leader, and a leader does not resume its term after a restart.
 
+use std::collections::BTreeMap;
+
 use jetwake::ids::{GroupId, Term};
-use jetwake::sorted::SortedMap;
 
 use super::{Rule, Scene, Seen, Sight};
 use crate::network::Machine;
@@ -9,7 +10,7 @@ use crate::network::Machine;
 /// The leader of each term, with the incarnation of its process.
 #[derive(Debug, Default)]
 pub(super) struct OneLeader {
-    leaders: SortedMap<(GroupId, Term), (Machine, u32)>,
+    leaders: BTreeMap<(GroupId, Term), (Machine, u32)>,
 }
 
 impl Rule for OneLeader {

@@ -1,10 +1,11 @@
 //! A member casts at most one vote in a term, even across restarts. A vote is on disk before it is
 //! sent, and a leader's own vote before it leads.
 
+use std::collections::BTreeMap;
+
 use jetwake::command::{Command, LogChange};
 use jetwake::event::RecoveryStatus;
 use jetwake::ids::{GroupId, PeerId, Term};
-use jetwake::sorted::SortedMap;
 
 use super::{Rule, Scene, Seen, Sight};
 use crate::network::Machine;
@@ -13,7 +14,7 @@ use crate::records;
 /// Every vote that has been durable.
 #[derive(Debug, Default)]
 pub(super) struct OneVote {
-    votes: SortedMap<(Machine, GroupId, Term), PeerId>,
+    votes: BTreeMap<(Machine, GroupId, Term), PeerId>,
 }
 
 impl Rule for OneVote {

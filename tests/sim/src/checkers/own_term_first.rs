@@ -1,10 +1,11 @@
 //! A leader commits a record of an earlier term only after one of its own term is durable on a
 //! quorum, unless the record was already committed (figure 8 of the Raft paper).
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use jetwake::command::Command;
 use jetwake::ids::{GroupId, Index, Term};
-use jetwake::sorted::SortedMap;
 
 use super::roles::Roles;
 use super::{Rule, Scene, Seen, Sight};
@@ -15,7 +16,7 @@ use crate::network::Machine;
 pub(super) struct OwnTermFirst {
     roles: Roles,
     /// For each group, the commit index that leaders announced in each term. Both ascend.
-    announced: SortedMap<GroupId, Vec<(Term, Index)>>,
+    announced: BTreeMap<GroupId, Vec<(Term, Index)>>,
 }
 
 impl Rule for OwnTermFirst {

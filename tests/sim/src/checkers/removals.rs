@@ -4,10 +4,10 @@
 //! other message. A message that only consumers have released is still owed to the stream's mirrors
 //! and sources.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use jetwake::ids::Sequence;
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::wire::{RetentionPolicy, StreamConfig};
 
 use crate::reference::{Gone, Reference, Removal};
@@ -55,7 +55,7 @@ pub(crate) fn check_replica(
 pub(crate) struct Account {
     /// The sequences that clients have asked to delete or purge.
     requests: Vec<RangeInclusive<Sequence>>,
-    reasons: SortedMap<Sequence, Reason>,
+    reasons: BTreeMap<Sequence, Reason>,
 }
 
 impl Account {
@@ -111,7 +111,7 @@ impl Account {
     }
 
     /// The removed messages that mirrors and sources must have nevertheless.
-    pub(crate) fn owed(&self) -> SortedSet<Sequence> {
+    pub(crate) fn owed(&self) -> BTreeSet<Sequence> {
         let released = self.reasons.iter().filter(|(_, reason)| **reason == Reason::Release);
         released.map(|(sequence, _)| *sequence).collect()
     }

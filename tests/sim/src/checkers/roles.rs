@@ -1,8 +1,9 @@
 //! Tracks the role that each process last reported, for several checkers.
 
+use std::collections::BTreeMap;
+
 use jetwake::command::{Report, Role};
 use jetwake::ids::{GroupId, PeerId, Term};
-use jetwake::sorted::SortedMap;
 
 use super::{Scene, Seen};
 use crate::network::Machine;
@@ -17,7 +18,7 @@ pub(super) struct Part {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Roles(SortedMap<(Machine, GroupId), Part>);
+pub(super) struct Roles(BTreeMap<(Machine, GroupId), Part>);
 
 impl Roles {
     pub(super) fn learn(&mut self, machine: Machine, seen: &Seen<'_>, scene: &Scene<'_>) {

@@ -4,11 +4,12 @@
 //! A record's removal ends that obligation, and so does a fault that destroys the last copy. A message
 //! that the nodes discard in any other way is still owed. In a plain group, entries take the place of messages.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use jetwake::command::StoreChange;
 use jetwake::event::StoreMark;
 use jetwake::ids::{GroupId, Index, Sequence};
-use jetwake::sorted::SortedMap;
 use smallvec::SmallVec;
 
 use super::committed_stays::touched;
@@ -97,7 +98,7 @@ fn is_same(one: &Bytes, other: &Bytes) -> bool {
 pub(crate) struct Survival {
     pub(crate) items: Vec<Item>,
     /// The positions in `items` for each sequence, or for each index of a plain group.
-    places: SortedMap<u64, SmallVec<usize, 2>>,
+    places: BTreeMap<u64, SmallVec<usize, 2>>,
 }
 
 impl Survival {

@@ -1,9 +1,10 @@
 //! A member that has voted for another acknowledges no further record to the leader of an earlier
 //! term, which could otherwise commit a record that the new leader does not have.
 
+use std::collections::BTreeMap;
+
 use jetwake::command::{Command, Destination, LogChange};
 use jetwake::ids::{GroupId, Index, Term};
-use jetwake::sorted::SortedMap;
 
 use super::roles::Roles;
 use super::{Rule, Scene, Seen, Sight};
@@ -14,9 +15,9 @@ use crate::records;
 #[derive(Debug, Default)]
 pub(super) struct VoteBinds {
     roles: Roles,
-    given: SortedMap<(Machine, GroupId), Vote>,
+    given: BTreeMap<(Machine, GroupId), Vote>,
     /// The term of the last vote that became durable.
-    durable: SortedMap<(Machine, GroupId), Term>,
+    durable: BTreeMap<(Machine, GroupId), Term>,
 }
 
 /// A vote for another member.

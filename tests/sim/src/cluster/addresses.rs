@@ -9,7 +9,6 @@ use bytes::Bytes;
 use jetwake::ids::Index;
 use jetwake::machine::{Directory, StateMachine};
 use jetwake::node::addresses::Addresses;
-use jetwake::sorted::SortedMap;
 
 use crate::dice::{Dice, PerMillion};
 use crate::network::Machine;
@@ -123,7 +122,7 @@ impl Exchange {
 
     fn expected(&self, machine: Machine, changes: u64) -> BTreeMap<String, String> {
         let machines = self.servers.len();
-        let mut all: SortedMap<_, _> =
+        let mut all: BTreeMap<_, _> =
             (0..machines).map(|at| (Machine(at).to_string(), Some(CONFIGURED.into()))).collect();
         all.extend(last_changes(changes, machines).map(|(_, name, address)| (name, address)));
         all.remove(&machine.to_string());

@@ -1,12 +1,12 @@
 //! Runs an application's state machines in place of the simulator's own, with a client for them.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use jetwake::command::{Command, Role, Success};
 use jetwake::event::{Event, Request};
 use jetwake::ids::{GroupId, RequestId};
 use jetwake::node::Wake;
-use jetwake::sorted::SortedMap;
 use jetwake::time::{Duration, Time};
 
 use super::{Cluster, Due};
@@ -72,9 +72,9 @@ pub(super) struct Application {
     /// The time of each state machine's last event. No event overtakes another.
     last_events: Vec<Time>,
     /// The end of each stall, and the commands that wait for it.
-    stalled: SortedMap<Machine, (Time, Vec<Command>)>,
+    stalled: BTreeMap<Machine, (Time, Vec<Command>)>,
     /// The pending requests that have a time limit, with that time on their machine's clock.
-    limited: SortedMap<(Machine, RequestId), Time>,
+    limited: BTreeMap<(Machine, RequestId), Time>,
     /// Whether the machines that are not members are learners.
     pub(super) has_learners: bool,
     dice: Dice,

@@ -1,13 +1,14 @@
 //! Tracks the groups that the meta group assigns and removes, gives each its own clients, and
 //! checks their placement at the end.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use jetwake::cluster::assignments::Assignments;
 use jetwake::cluster::consumer_group::wanted_peers;
 use jetwake::command::Role;
 use jetwake::config::GroupKind;
 use jetwake::event::Event;
 use jetwake::ids::{GroupId, GroupName, Index, PeerId};
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::time::Duration;
 use jetwake::wire::{ConsumerAssignment, MetaSnapshot, RaftGroup, StorageType, StreamAssignment};
 
@@ -41,18 +42,18 @@ pub(super) struct Assigned {
     pub(super) meta: Option<GroupId>,
     assets: Assets,
     /// Groups that were removed.
-    pub(super) gone: SortedSet<GroupId>,
+    pub(super) gone: BTreeSet<GroupId>,
     /// Those of them whose assignments the meta group has lost.
-    orphans: SortedSet<GroupId>,
+    orphans: BTreeSet<GroupId>,
     /// Once the meta group may have lost records: each node's applied index and the groups that it knew then.
-    views: SortedMap<Machine, View>,
+    views: BTreeMap<Machine, View>,
     /// Machines that lost the meta group's data, and so may keep replicas that are no longer
     /// assigned.
-    pub(super) forgetful: SortedSet<Machine>,
+    pub(super) forgetful: BTreeSet<Machine>,
     /// The groups that the node asked to open while it handled the current event.
     opening: Vec<GroupId>,
     /// The machine and the incarnation of the process that has each [volatile](is_volatile) group.
-    volatile: SortedMap<GroupId, (Machine, u32)>,
+    volatile: BTreeMap<GroupId, (Machine, u32)>,
 }
 
 /// The assignments on one node.
@@ -60,7 +61,7 @@ pub(super) struct Assigned {
 struct View {
     applied: Index,
     leads: bool,
-    groups: SortedSet<GroupId>,
+    groups: BTreeSet<GroupId>,
 }
 
 impl Assigned {
@@ -121,7 +122,7 @@ impl Cluster {
         {
             return;
         }
-        let mut groups = SortedSet::new();
+        let mut groups = BTreeSet::new();
         for asset in node.assignments().map(assets::all).unwrap_or_default() {
             let group = self.numbers.of(&asset.name);
             groups.insert(group);
@@ -141,7 +142,7 @@ impl Cluster {
         let records = (first.get()..applied.get())
             .map_while(|it| ledger::read(log?.record(Index::new(it + 1))?));
         let names = records.flat_map(|(_, record)| assets::deleted_streams(&record));
-        let known: SortedSet<_> =
+        let known: BTreeSet<_> =
             names.filter_map(|name| self.numbers.find(&name)).chain(before.groups).collect();
         for deleted in known.difference(&groups) {
             self.assigned.orphans.remove(deleted);
@@ -386,7 +387,7 @@ impl Cluster {
         for client in &mut self.clients {
             client.stopped |= client.plan.administers.is_some();
         }
-        let (until, mut restarted) = (self.now + self.patience() * MOVES, SortedSet::new());
+        let (until, mut restarted) = (self.now + self.patience() * MOVES, BTreeSet::new());
         while let Err(what) = self.is_placed()
             && self.advance(until.min(self.now + CHECK_INTERVAL))
         {
@@ -410,18 +411,18 @@ impl Cluster {
         let wanted = wanted(assigned)?;
         let wanted = wanted.iter().map(|(name, peers)| {
             let machines = peers.iter().filter_map(|peer| self.machine_of(*peer));
-            (self.numbers.of(name), machines.collect::<SortedSet<_>>())
+            (self.numbers.of(name), machines.collect::<BTreeSet<_>>())
         });
         let wanted: Vec<_> = wanted.collect();
         for (group, machines) in &wanted {
-            let members: SortedSet<_> = self.members_of(*group).into_iter().collect();
+            let members: BTreeSet<_> = self.members_of(*group).into_iter().collect();
             if members != *machines {
                 return Err(format!("{group} is assigned to {machines:?}, but has {members:?}"));
             }
         }
         for machine in self.machines() {
             let mine = wanted.iter().filter(|(_, machines)| machines.contains(&machine));
-            let mine: SortedSet<_> = mine.map(|(group, _)| *group).collect();
+            let mine: BTreeSet<_> = mine.map(|(group, _)| *group).collect();
             self.has_these(machine, &mine, assigned)?;
         }
         Ok(())
@@ -431,7 +432,7 @@ impl Cluster {
     fn has_these(
         &self,
         machine: Machine,
-        groups: &SortedSet<GroupId>,
+        groups: &BTreeSet<GroupId>,
         assigned: &Assignments,
     ) -> Result<(), String> {
         let node = self.processes[machine.0].node.as_ref();

@@ -5,9 +5,10 @@
 //! disks. No mark or text of a node ends the obligation. Only a [`Release`] does, or a removal that the
 //! stream's configuration allows. It covers the streams in files.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use jetwake::config::GroupKind;
 use jetwake::ids::{GroupId, Index, Sequence};
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::wire::{RetentionPolicy, StreamConfig};
 
 use super::Cluster;
@@ -37,12 +38,12 @@ pub(super) enum Release {
 /// The obligations of one stream that have ended.
 #[derive(Debug, Default)]
 pub(super) struct Custody {
-    destroyed: SortedSet<Publish>,
+    destroyed: BTreeSet<Publish>,
     /// The first publish since the harness last consented to a loss.
     consented_before: Publish,
     /// The messages that restored disks have brought beside a quorum of untouched ones. The restore has
     /// replaced those replicas, so their messages are no copies that the group must keep.
-    replaced: SortedMap<Machine, SortedSet<Publish>>,
+    replaced: BTreeMap<Machine, BTreeSet<Publish>>,
 }
 
 impl Custody {
@@ -96,13 +97,13 @@ impl Cluster {
     }
 
     /// The messages that a replica can read from its store, or can still apply from its log.
-    pub(super) fn readable_on(&self, machine: Machine, group: GroupId) -> SortedSet<Publish> {
+    pub(super) fn readable_on(&self, machine: Machine, group: GroupId) -> BTreeSet<Publish> {
         self.readable_before(machine, group, None)
     }
 
     /// Like [`Self::readable_on`], but without a deposed leader's records, which Raft may discard. Such a
     /// record can hold a client's first attempt at a publish that was acknowledged later.
-    fn safe_on(&self, machine: Machine, group: GroupId) -> SortedSet<Publish> {
+    fn safe_on(&self, machine: Machine, group: GroupId) -> BTreeSet<Publish> {
         let both = self.disks[machine.0].log(group).zip(self.ledger.group(group));
         let first_replaced = both.and_then(|(log, known)| {
             let is_replaced =
@@ -117,11 +118,11 @@ impl Cluster {
         machine: Machine,
         group: GroupId,
         end: Option<Index>,
-    ) -> SortedSet<Publish> {
+    ) -> BTreeSet<Publish> {
         let disk = &self.disks[machine.0];
         let both = disk.log(group).zip(disk.store(group));
         let Some((log, store)) = both.filter(|_| self.is_in_custody(group)) else {
-            return SortedSet::new();
+            return BTreeSet::new();
         };
         let intact = store.messages().iter().filter(|(sequence, _)| !store.is_lost(**sequence));
         let stored = intact.filter_map(|(_, bytes)| records::stream_message(bytes));
@@ -138,7 +139,7 @@ impl Cluster {
     pub(super) fn note_destroyed(
         &mut self,
         group: GroupId,
-        mut before: SortedSet<Publish>,
+        mut before: BTreeSet<Publish>,
         holders: impl Iterator<Item = Machine>,
     ) {
         for machine in holders {
@@ -170,7 +171,7 @@ impl Cluster {
             return;
         }
         let machines = self.machines().into_iter();
-        let kept: SortedSet<_> = machines.flat_map(|at| self.readable_on(at, group)).collect();
+        let kept: BTreeSet<_> = machines.flat_map(|at| self.readable_on(at, group)).collect();
         if let Err(what) = self.check_kept(group, &kept) {
             self.violate(CUSTODY, format!("no replica {what}, before the operator's consent"));
         }
@@ -226,7 +227,7 @@ impl Cluster {
         }
     }
 
-    fn check_kept(&self, group: GroupId, kept: &SortedSet<Publish>) -> Result<(), String> {
+    fn check_kept(&self, group: GroupId, kept: &BTreeSet<Publish>) -> Result<(), String> {
         let custody = &self.losses[group.0 as usize].custody;
         let mut missing = self.missing_from(group, kept);
         missing.retain(|message| custody.release_of(*message).is_none());
@@ -240,15 +241,15 @@ impl Cluster {
     }
 
     /// The acknowledged messages that are not among these, and that the stream had no reason to remove.
-    fn missing_from(&self, group: GroupId, kept: &SortedSet<Publish>) -> Vec<Publish> {
+    fn missing_from(&self, group: GroupId, kept: &BTreeSet<Publish>) -> Vec<Publish> {
         let mut missing = self.acknowledged_in(group);
         missing.retain(|message| !kept.contains(message));
         if missing.is_empty() {
             return missing;
         }
         let removes = self.removes_by_itself(group);
-        let mut stored = SortedSet::new();
-        let mut removed = SortedSet::new();
+        let mut stored = BTreeSet::new();
+        let mut removed = BTreeSet::new();
         for item in &self.losses[group.0 as usize].survival.items {
             let Some(message) = records::stream_message(&item.bytes) else { continue };
             let Some(publish) = self.publish_of(group, &message) else { continue };

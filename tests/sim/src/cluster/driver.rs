@@ -1,6 +1,7 @@
 //! The additions of the program's driver to a node: its setup, and the events that its disk and its
 //! clock report on their own.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 
 use jetwake::command::Command;
@@ -10,7 +11,6 @@ use jetwake::ids::{ByteCount, GroupId, Index};
 use jetwake::memory::MemoryDisk;
 use jetwake::node::{Node, SharedGroup};
 use jetwake::options::{ClientOptions, DiskFeatures, Options, ServerOptions};
-use jetwake::sorted::SortedSet;
 use jetwake::status::Work;
 use jetwake::time::{Duration, Time};
 
@@ -66,7 +66,7 @@ pub(crate) struct Driver {
     pages: Vec<MemoryDisk>,
     hosts: Vec<Host>,
     /// The logs whose compaction a disk is about to request.
-    surveyed: SortedSet<(Machine, GroupId)>,
+    surveyed: BTreeSet<(Machine, GroupId)>,
     pub(super) dice: Dice,
     /// Draws the shards of each process, and the lengths of its turns.
     shard_dice: Dice,
@@ -166,7 +166,7 @@ impl Driver {
             hosts,
             shard_dice: own.fork(),
             memory_dice: own.fork(),
-            surveyed: SortedSet::new(),
+            surveyed: BTreeSet::new(),
             dice,
             engines,
         }

@@ -3,12 +3,12 @@
 //! The engine completes every disk command. The disk model gets the same commands, and after each
 //! power cut the engine must recover what the model holds, with a prefix of the unsynced writes.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use jetwake::command::{Command, LogChange, StoreChange};
 use jetwake::event::Event;
 use jetwake::ids::{GroupId, GroupName, Index};
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::time::Duration;
 use jetwake::wire::StorageType;
 
@@ -47,9 +47,9 @@ struct Volume {
     /// The seed of the next start.
     seed: u64,
     /// Every group that the meta group had opened here.
-    assigned: SortedMap<GroupId, (GroupName, StorageType)>,
+    assigned: BTreeMap<GroupId, (GroupName, StorageType)>,
     /// The groups that were erased since the last power cut, which may undo that.
-    erased: SortedSet<GroupId>,
+    erased: BTreeSet<GroupId>,
     /// The events that the node has not received yet.
     events: Vec<Event>,
     from_memory: Vec<Event>,

@@ -1,10 +1,11 @@
 //! Reads the state of the replicas from their nodes and disks, without changing it.
 
+use std::collections::BTreeSet;
+
 use jetwake::config::GroupKind;
 use jetwake::event::RecoveryStatus;
 use jetwake::ids::{GroupId, Index};
 use jetwake::raft::Status;
-use jetwake::sorted::SortedSet;
 
 use super::Cluster;
 use super::losses::Harm;
@@ -89,7 +90,7 @@ impl Cluster {
                 let machines: Vec<_> = self.members_of(group).iter().map(machine).collect();
                 // A state machine sees the index of a record without entries only in a snapshot.
                 let applied = |at| Some(self.status(at, group)?.applied);
-                let applied: SortedSet<_> =
+                let applied: BTreeSet<_> =
                     self.members_of(group).into_iter().map(applied).collect();
                 let is_level = applied.len() == 1;
                 machines.windows(2).all(|pair| match (pair[0], pair[1]) {

@@ -8,12 +8,12 @@ mod hazards;
 mod members;
 mod rescues;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use jetwake::config::GroupKind;
 use jetwake::event::{Damaged, Event};
 use jetwake::ids::{GroupId, Index, Sequence, Term};
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::time::Time;
 
 use self::members::LogEnd;
@@ -48,23 +48,23 @@ pub(super) struct Losses {
     pub(super) in_memory: bool,
     pub(super) survival: Survival,
     pub(super) custody: Custody,
-    leaders: SortedMap<Term, Machine>,
+    leaders: BTreeMap<Term, Machine>,
     /// The sequences of the messages that no member could read at some time.
     pub(super) destroyed: Vec<Sequence>,
     /// The messages that each process has failed to read, by its machine and incarnation.
-    pub(super) found_unreadable: SortedMap<(Machine, u32), Vec<RangeInclusive<Sequence>>>,
+    pub(super) found_unreadable: BTreeMap<(Machine, u32), Vec<RangeInclusive<Sequence>>>,
     /// The machines whose nodes may have been told of the corrupt records in their logs.
-    found_corrupt: SortedSet<Machine>,
+    found_corrupt: BTreeSet<Machine>,
     /// The machines whose replica was blank before its last damage.
-    damaged_while_blank: SortedSet<Machine>,
+    damaged_while_blank: BTreeSet<Machine>,
     /// The last time at which each running server closed its replica.
-    pub(super) closed: SortedMap<Machine, Time>,
+    pub(super) closed: BTreeMap<Machine, Time>,
     /// The members that were set aside after the faults.
     pub(super) rejoining: Vec<Machine>,
     /// The end of a consumer's log when it last went back. The steps that do so follow.
     pub(super) went_back_after: Option<Index>,
     /// A source's last sequence at each time that it went back with a lossy origin.
-    pub(super) copied_again_after: SortedSet<Sequence>,
+    pub(super) copied_again_after: BTreeSet<Sequence>,
     /// The founder that has begun a second history, until it sets that aside.
     pub(super) blind_founder: Option<Machine>,
 }
@@ -81,7 +81,7 @@ pub(super) struct Exposed {
     machine: Machine,
     pub(super) group: GroupId,
     held: Vec<usize>,
-    readable: SortedSet<Publish>,
+    readable: BTreeSet<Publish>,
     /// The members in its incarnation or a later one.
     members: Vec<Machine>,
     is_sole: bool,

@@ -43,13 +43,13 @@ mod turn;
 mod unreliable_catchup;
 mod wait;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use jetwake::command::{Answer, LogChange};
 use jetwake::config::GroupKind;
 use jetwake::event::{Event, Request};
 use jetwake::ids::{GroupId, PeerId, RequestId, Sequence};
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::time::{Duration, Time};
 use jetwake::wire::StreamConfig;
 
@@ -98,7 +98,7 @@ pub struct Cluster {
     groups: Vec<GroupKind>,
     numbers: Numbers,
     /// In a self-managed cluster, the machines whose settings for the first stream are not the setup's.
-    own_settings: SortedMap<Machine, StreamConfig>,
+    own_settings: BTreeMap<Machine, StreamConfig>,
     assigned: Assigned,
     now: Time,
     dice: Dice,
@@ -113,21 +113,21 @@ pub struct Cluster {
     histories: Vec<History>,
     losses: Vec<losses::Losses>,
     /// The groups whose rules apply again after a loss.
-    resumed: SortedMap<GroupId, resumption::Resumed>,
+    resumed: BTreeMap<GroupId, resumption::Resumed>,
     permits: permits::Permits,
     operator: rescue::Operator,
     restores: restores::Restores,
     servers: servers::Servers,
     /// The machines whose disks hang, each with the steps that wait for it.
-    hung: SortedMap<Machine, Vec<Due>>,
+    hung: BTreeMap<Machine, Vec<Due>>,
     /// The time at which the last replayed or delayed message arrives.
     last_replay: Time,
     /// The processes that have reported a failed disk, each with its incarnation.
-    failed_disks: SortedSet<(Machine, u32)>,
+    failed_disks: BTreeSet<(Machine, u32)>,
     /// The rejected publishes that are not checked yet.
     refusals: Vec<Refusal>,
-    requests: SortedMap<RequestId, Pending>,
-    answers: SortedMap<RequestId, Answer>,
+    requests: BTreeMap<RequestId, Pending>,
+    answers: BTreeMap<RequestId, Answer>,
     requested: u64,
     reader: reader::Reader,
     application: Option<Box<application::Application>>,
@@ -144,7 +144,7 @@ pub struct Cluster {
     events: u64,
     /// For each stream, the last sequence and the message count of its members at the last
     /// falsification.
-    falsified_at: SortedMap<GroupId, Vec<(Sequence, usize)>>,
+    falsified_at: BTreeMap<GroupId, Vec<(Sequence, usize)>>,
     /// Whether the faults have ended. Compound faults and membership changes then stop.
     healed: bool,
     /// The number of calls of [`heal`](Self::heal).
@@ -284,17 +284,17 @@ impl Cluster {
             clients: Vec::new(),
             histories: histories(&setup),
             losses: setup.groups.iter().map(|_| losses::Losses::default()).collect(),
-            resumed: SortedMap::new(),
-            permits: SortedMap::new(),
+            resumed: BTreeMap::new(),
+            permits: BTreeMap::new(),
             operator: rescue::Operator::default(),
             restores: restores::Restores::default(),
             servers: servers::Servers::default(),
-            hung: SortedMap::new(),
-            failed_disks: SortedSet::new(),
+            hung: BTreeMap::new(),
+            failed_disks: BTreeSet::new(),
             last_replay: Time::ZERO,
             refusals: Vec::new(),
-            requests: SortedMap::new(),
-            answers: SortedMap::new(),
+            requests: BTreeMap::new(),
+            answers: BTreeMap::new(),
             requested: 0,
             reader: reader::Reader::default(),
             application: None,
@@ -309,10 +309,10 @@ impl Cluster {
             record: Record::new(machines, setup.detail, MAX_LOG_ENTRIES),
             trace: TraceDigest::default(),
             events: 0,
-            falsified_at: SortedMap::new(),
+            falsified_at: BTreeMap::new(),
             healed: false,
             heals: 0,
-            own_settings: SortedMap::new(),
+            own_settings: BTreeMap::new(),
             dice,
             setup,
         };

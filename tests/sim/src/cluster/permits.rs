@@ -3,10 +3,11 @@
 //! Invariant: a permit rests on the member's disk, or on responses that its process has received. It
 //! ends with that process, or when the member is intact again.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use jetwake::command::LogChange;
 use jetwake::event::{Event, RecoveryStatus};
 use jetwake::ids::{GroupId, GroupName, PeerId};
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::wire::control::{Channel, Control};
 
 use super::Cluster;
@@ -14,7 +15,7 @@ use crate::checkers::Seen;
 use crate::network::Machine;
 
 /// The permits of all replicas.
-pub(super) type Permits = SortedMap<(Machine, GroupId), Permit>;
+pub(super) type Permits = BTreeMap<(Machine, GroupId), Permit>;
 
 /// The evidence that one replica has.
 #[derive(Debug, Default)]
@@ -22,10 +23,10 @@ pub(super) struct Permit {
     /// Whether it opened a log with only corrupt records, whose end it therefore knows.
     knows_end: bool,
     /// The servers that have told its census that they know no leader.
-    leaderless: SortedSet<PeerId>,
+    leaderless: BTreeSet<PeerId>,
     /// Those that were intact, and the members according to their logs.
-    intact: SortedSet<PeerId>,
-    memberships: SortedSet<Vec<PeerId>>,
+    intact: BTreeSet<PeerId>,
+    memberships: BTreeSet<Vec<PeerId>>,
 }
 
 impl Permit {

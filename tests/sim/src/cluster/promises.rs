@@ -2,12 +2,13 @@
 
 mod exemptions;
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use jetwake::command::{ClientCommand, StoreChange};
 use jetwake::config::GroupKind;
 use jetwake::event::ClientMessage;
 use jetwake::ids::{GroupId, Index, Sequence};
 use jetwake::raft::Status;
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::stream::UNCLAIMED_THROUGH;
 use jetwake::subject::matches;
 use jetwake::time::Duration;
@@ -50,18 +51,18 @@ const FLOWS: &str = "new messages reach consumers, mirrors and sources after a l
 pub(super) struct Promises {
     /// Whether a group may have lost committed data. New messages must then still flow.
     has_loss: bool,
-    records: SortedMap<GroupId, Record>,
+    records: BTreeMap<GroupId, Record>,
     /// Since then, the last publish that each consumer has delivered.
-    delivered: SortedMap<String, u64>,
+    delivered: BTreeMap<String, u64>,
     /// The groups of each stream. One in memory has a new group after each restart.
-    streams: SortedMap<String, Vec<GroupId>>,
+    streams: BTreeMap<String, Vec<GroupId>>,
     /// The mirrors and sources, each with the group that it copies to.
     links: Vec<(GroupId, StreamSource)>,
     /// Every message that each stream ever stored, except those in [`Record::displaced`].
-    stored: SortedMap<GroupId, Contents>,
+    stored: BTreeMap<GroupId, Contents>,
     /// The clients' consumers by name, each with its group and the last record that was followed.
-    consumers: SortedMap<String, (GroupId, Index, Deliveries)>,
-    accounts: SortedMap<GroupId, Account>,
+    consumers: BTreeMap<String, (GroupId, Index, Deliveries)>,
+    accounts: BTreeMap<GroupId, Account>,
     /// The removals to check once the consumers' logs are followed.
     unexplained: Vec<(GroupId, Removal)>,
     /// The ranges that replicas have removed, to check once the models have applied as much.
@@ -430,7 +431,7 @@ impl Cluster {
         let (mut until, at_most) =
             (self.now, self.now + patience * MAX_EXTENSIONS * MAX_EXTENSIONS);
         let mut probe_at = self.now;
-        let (mut previous, mut restarted) = (String::new(), SortedSet::new());
+        let (mut previous, mut restarted) = (String::new(), BTreeSet::new());
         while let Some(Err((rule, what))) = self.jetstream.as_ref().map(|it| check(self, it))
             && self.advance(self.now + CHECK_INTERVAL)
         {
@@ -686,12 +687,12 @@ impl Cluster {
             let others = groups.iter().filter(|other| **other != group);
             let others = others.flat_map(|other| promises.ever_stored(*other)).map(|(_, it)| it);
             let displaced = promises.records[&group].displaced.iter().map(|(_, it)| it);
-            let foreign: SortedSet<_> = others.chain(displaced).map(|it| &it.payload).collect();
+            let foreign: BTreeSet<_> = others.chain(displaced).map(|it| &it.payload).collect();
             let mut earlier = promises.stored[&copy].clone();
             let mut held = earlier.split_off(&record.first_sequence);
             earlier.extend(held.extract_if(.., |_, it| foreign.contains(&it.payload)));
             let earlier = earlier.values().chain(record.displaced.iter().map(|(_, it)| it));
-            let earlier: SortedSet<_> =
+            let earlier: BTreeSet<_> =
                 earlier.map(|it| &it.payload).chain(&record.logged).collect();
             let is_owed =
                 |it: &StreamMessage| selects(source, &it.subject) && !earlier.contains(&it.payload);

@@ -1,11 +1,12 @@
 //! Requests with typed outcomes, and a client that checks linearizable reads with them.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use jetwake::command::{Outcome, RequestError, Role, Success};
 use jetwake::config::GroupKind;
 use jetwake::event::{Event, Query, Request};
 use jetwake::ids::{ByteCount, GroupId, RequestId, Sequence, Term};
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::time::{Duration, Time};
 
 use super::{Cluster, Due};
@@ -27,17 +28,17 @@ const MAX_PENDING: usize = 32;
 pub(super) struct Reader {
     /// `None` unless the cluster has a reading client.
     dice: Option<Dice>,
-    floors: SortedMap<GroupId, Floor>,
+    floors: BTreeMap<GroupId, Floor>,
     /// The applied records of plain groups that have entries. A snapshot may end with another.
-    pub(super) changes: SortedSet<(GroupId, u64)>,
-    pending: SortedMap<RequestId, Read>,
+    pub(super) changes: BTreeSet<(GroupId, u64)>,
+    pending: BTreeMap<RequestId, Read>,
     /// Reads of streams with the sequence that each found. They are checked at the client's next
     /// turn, when the model of the stream's limits has caught up with the node that answered.
     answered: Vec<(Read, u64)>,
     /// The time by which every read must be answered, once the faults are over.
     deadline: Option<Time>,
     /// The outcomes of other submitted requests.
-    outcomes: SortedMap<RequestId, Outcome>,
+    outcomes: BTreeMap<RequestId, Outcome>,
 }
 
 #[derive(Debug)]

@@ -3,10 +3,11 @@
 //! Invariant: the operator confirms a rescue only where the disks show that the group cannot recover
 //! by itself, or by mistake in a partition. Any other group that stays stuck fails the run.
 
+use std::collections::BTreeMap;
+
 use jetwake::command::{Answer, Role};
 use jetwake::event::Request;
 use jetwake::ids::{GroupId, RequestId};
-use jetwake::sorted::SortedMap;
 use jetwake::time::{Duration, Time};
 use serde_json::Value;
 
@@ -33,10 +34,10 @@ pub(super) struct Operator {
     /// The machines that stay down for now.
     pub(super) absent: Vec<Machine>,
     /// The groups whose rescue it has confirmed, each with the time of its last confirmation.
-    pub(super) confirmed: SortedMap<GroupId, Time>,
+    pub(super) confirmed: BTreeMap<GroupId, Time>,
     /// The groups whose serving history it has given up, each with the machine that it has chosen, and
     /// that machine's incarnation then.
-    overruled: SortedMap<GroupId, (Machine, u64)>,
+    overruled: BTreeMap<GroupId, (Machine, u64)>,
     /// Whether it has rescued one side of a partition that still lasts.
     pub(super) is_parted: bool,
     /// Whether it ever has. The sides may then have removed each other's members.
@@ -47,7 +48,7 @@ pub(super) struct Operator {
     /// Whether it waits for the absent machines instead of rescuing more groups.
     rests: bool,
     /// The groups that a former member leads, and since when.
-    usurped: SortedMap<GroupId, Time>,
+    usurped: BTreeMap<GroupId, Time>,
 }
 
 impl Operator {

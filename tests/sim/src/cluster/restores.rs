@@ -6,11 +6,12 @@
 //!
 //! Invariant: a restored disk has a witness, or is the newest of all. No server could notice any other.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use jetwake::DeclaredRestore;
 use jetwake::command::{Command, LogChange, Report};
 use jetwake::event::{Impairment, RecoveryStatus};
 use jetwake::ids::GroupId;
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::time::{Duration, Time};
 
 use super::losses::Harm;
@@ -34,17 +35,17 @@ const DECLARATION: &str = "restore";
 pub(super) struct Restores {
     /// `None` in a run without restores.
     dice: Option<Dice>,
-    snapshots: SortedMap<Machine, Snapshot>,
+    snapshots: BTreeMap<Machine, Snapshot>,
     /// Every machine that was ever restored.
-    restored: SortedSet<Machine>,
+    restored: BTreeSet<Machine>,
     /// The machines of the last restore with their count of rollbacks then, until all servers agree on it.
-    open: SortedMap<Machine, u32>,
+    open: BTreeMap<Machine, u32>,
     /// Whether one of them has met a server that is no witness.
     has_partners: bool,
     /// The groups that may have two histories.
-    forked: SortedSet<GroupId>,
+    forked: BTreeSet<GroupId>,
     /// The groups for which a restore was ever declared.
-    declared: SortedSet<GroupId>,
+    declared: BTreeSet<GroupId>,
 }
 
 #[derive(Clone, Debug)]
@@ -100,7 +101,7 @@ impl Cluster {
         }
         let first = Machine(dice.place(self.setup.machines));
         let share = [0, 0, 0, 500_000, 1_000_000][dice.place(5)];
-        let mut chosen = SortedMap::new();
+        let mut chosen = BTreeMap::new();
         for machine in self.machines() {
             if machine == first || dice.chance(share) {
                 chosen
@@ -192,7 +193,7 @@ impl Cluster {
     }
 
     /// Whether one of the disks that are `chosen` would have a witness, or be the newest of all.
-    fn is_noticeable(&self, machine: Machine, chosen: &SortedMap<Machine, Snapshot>) -> bool {
+    fn is_noticeable(&self, machine: Machine, chosen: &BTreeMap<Machine, Snapshot>) -> bool {
         let record = |at| match chosen.get(&at) {
             Some(snapshot) => Generations::read(&snapshot.image.generations),
             None => self.generations(at),
@@ -213,7 +214,7 @@ impl Cluster {
             "disks restored"
         };
         self.note(Some(machine), what);
-        let mut groups = SortedSet::from_iter(self.disks[machine.0].groups());
+        let mut groups = BTreeSet::from_iter(self.disks[machine.0].groups());
         let exposed: Vec<_> = groups.iter().map(|group| self.expose(machine, *group)).collect();
         self.disks[machine.0].restore(snapshot.image);
         self.forget_pages(machine);
@@ -330,7 +331,7 @@ impl Cluster {
         }
         let mut open = self.machines();
         open.retain(|at| self.status(*at, group).is_some() && self.disks[at.0].has_records(group));
-        let incarnations: SortedSet<_> =
+        let incarnations: BTreeSet<_> =
             open.iter().map(|at| self.incarnation(*at, group)).collect();
         incarnations.len() <= 1 && !open.iter().any(|at| self.is_marked_forked(*at, group))
     }

@@ -1,8 +1,9 @@
 //! Waits for a condition once the faults have ended, for as long as the cluster makes progress.
 
+use std::collections::BTreeSet;
+
 use jetwake::ids::{GroupId, Index};
 use jetwake::raft::Catchup;
-use jetwake::sorted::SortedSet;
 use jetwake::time::Duration;
 
 use super::{Cluster, POLL_INTERVAL};
@@ -31,7 +32,7 @@ impl Cluster {
         let mut until = self.now.max(self.last_replay) + patience;
         // Measuring the progress costs more than most conditions, so it is done less often.
         let (mut slowest_progress, mut seen) = (self.slowest_progress(), self.now);
-        let mut restarted = SortedSet::new();
+        let mut restarted = BTreeSet::new();
         // Most conditions cost more than simulating the time in between. Only scripts need precision.
         let poll = if self.is_scripted() { POLL_INTERVAL } else { POLL_INTERVAL * 13 };
         while !holds(self) && self.advance(until.min(self.now + poll)) {
@@ -56,7 +57,7 @@ impl Cluster {
 
     /// Restarts nodes with a halted group, as an operator would: corruption may be found long after
     /// the fault. Each is restarted only once, so that a node which halts again fails the run.
-    pub(super) fn restart_halted(&mut self, restarted: &mut SortedSet<Machine>) {
+    pub(super) fn restart_halted(&mut self, restarted: &mut BTreeSet<Machine>) {
         for machine in self.machines() {
             if self.needs_restart(machine) && restarted.insert(machine) {
                 self.crash(machine);

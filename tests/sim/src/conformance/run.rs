@@ -1,6 +1,6 @@
 //! One seed of the suite: draws steps, and tracks what the disk may contain.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use jetwake::Setup;
@@ -8,7 +8,6 @@ use jetwake::command::{Command, LogChange, SnapshotFile, StoreChange};
 use jetwake::event::Event;
 use jetwake::ids::{ByteCount, GroupId, GroupName, Index, LoadId, Sequence, StoreId, WriteId};
 use jetwake::memory::{Log, Store};
-use jetwake::sorted::SortedMap;
 use jetwake::wire::StorageType;
 
 use super::changes::{
@@ -65,7 +64,7 @@ pub(super) struct Session {
     pub(super) last_store: StoreId,
     pub(super) stored: StoreId,
     pub(super) last_load: LoadId,
-    pub(super) loads: SortedMap<LoadId, (usize, Query)>,
+    pub(super) loads: BTreeMap<LoadId, (usize, Query)>,
     pub(super) syncs: Vec<(GroupId, StoreId)>,
 }
 

@@ -1,20 +1,21 @@
 //! The copies that a disk sets aside, and images of the whole disk.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use jetwake::DeclaredRestore;
 use jetwake::command::LogChange;
 use jetwake::event::AsideCopy;
 use jetwake::ids::{GroupId, GroupName, Sequence};
-use jetwake::sorted::{SortedMap, SortedSet};
 
 use super::{Disk, GroupDisk};
 
 /// The contents of a stopped machine's disk.
 #[derive(Clone, Debug)]
 pub(crate) struct Image {
-    groups: SortedMap<GroupId, GroupDisk>,
+    groups: BTreeMap<GroupId, GroupDisk>,
     aside: Vec<(AsideCopy, GroupDisk)>,
-    wiped: SortedSet<GroupId>,
+    wiped: BTreeSet<GroupId>,
     pub(crate) generations: Bytes,
 }
 

@@ -8,7 +8,6 @@ use jetwake::event::Event;
 use jetwake::ids::{PeerId, RequestId};
 use jetwake::node::Node;
 use jetwake::node::formation::{CONNECT_TIMEOUT, Card, Formation, Roster, TICK};
-use jetwake::sorted::SortedMap;
 use jetwake::time::Duration;
 
 use super::{META, Shape, World};
@@ -20,7 +19,7 @@ pub(super) struct Process {
     peers: BTreeMap<String, String>,
     servers: Vec<String>,
     /// The connected servers, and their processes.
-    links: SortedMap<usize, Option<u64>>,
+    links: BTreeMap<usize, Option<u64>>,
 }
 
 /// An input for one process.

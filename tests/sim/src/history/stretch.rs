@@ -3,8 +3,9 @@
 //! Invariant: a stretch has only messages that the recovered leader had, or that were first published
 //! since. No response from an earlier history can therefore concern one of them.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use jetwake::ids::Sequence;
-use jetwake::sorted::{SortedMap, SortedSet};
 
 /// What a group owes its clients since it last recovered.
 #[derive(Clone, Debug, Default)]
@@ -12,15 +13,15 @@ pub(super) struct Stretch {
     /// The number of the first message that was published in it.
     pub(super) first_publication: usize,
     /// The numbers of a stream's acknowledged messages, by sequence.
-    pub(super) messages: SortedMap<Sequence, usize>,
+    pub(super) messages: BTreeMap<Sequence, usize>,
     /// The numbers of a plain group's acknowledged entries.
-    pub(super) entries: SortedSet<usize>,
+    pub(super) entries: BTreeSet<usize>,
     /// The messages that a client has asked to delete.
-    deleting: SortedSet<Sequence>,
+    deleting: BTreeSet<Sequence>,
     /// The messages that each requested purge covers, by the purge's number.
-    purging: SortedMap<usize, Vec<Sequence>>,
+    purging: BTreeMap<usize, Vec<Sequence>>,
     /// The messages whose removal was acknowledged.
-    removed: SortedSet<Sequence>,
+    removed: BTreeSet<Sequence>,
 }
 
 impl Stretch {

@@ -4,9 +4,10 @@
 //! Every publish has a number, which starts its payload. A publish with a message id is
 //! repeated if it gets no response.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use jetwake::event::ClientMessage;
-use jetwake::sorted::SortedMap;
 use jetwake::time::{Duration, Time};
 use serde_json::{Value, json};
 
@@ -77,15 +78,15 @@ pub(crate) struct Clients {
     /// The mean time between two publishes.
     pub(crate) interval: Duration,
     /// The changes that have not succeeded yet, by subject, each with the time of its next attempt.
-    changes: SortedMap<String, (Value, Time)>,
+    changes: BTreeMap<String, (Value, Time)>,
     /// Whether a configuration may differ from the planned one.
     has_updated: bool,
-    requests: SortedMap<u64, Request>,
-    repeated: SortedMap<u64, Repeated>,
+    requests: BTreeMap<u64, Request>,
+    repeated: BTreeMap<u64, Repeated>,
     /// The number of the next publish or request.
     pub(crate) numbered: u64,
     /// The last `Nats-Msg-Id` of each stream.
-    ids: SortedMap<&'static str, u64>,
+    ids: BTreeMap<&'static str, u64>,
     /// The stream, the sequence and the number of each acknowledged publish.
     pub(crate) acknowledged: Vec<(&'static str, u64, u64)>,
     /// The sequences of [`ORDERS`] that a delete or a purge has named.
@@ -98,7 +99,7 @@ pub(crate) struct Clients {
     /// The number of the first publish after the faults.
     pub(crate) first_probe: Option<u64>,
     /// The created consumers, each with the number of the first publish after its creation.
-    pub(crate) created: SortedMap<String, u64>,
+    pub(crate) created: BTreeMap<String, u64>,
     pub(crate) keys: KeyHistory,
     pub(crate) batches: FastBatches,
     /// It shares the connection of client 0.
@@ -140,17 +141,17 @@ impl Clients {
             interval: Duration::from_millis(40 << dice.below(3)).max(slowest),
             changes: plan.streams.iter().map(create).collect(),
             workers: twice.enumerate().map(worker).collect(),
-            requests: SortedMap::new(),
-            repeated: SortedMap::new(),
+            requests: BTreeMap::new(),
+            repeated: BTreeMap::new(),
             has_updated: false,
             numbered: 0,
-            ids: SortedMap::new(),
+            ids: BTreeMap::new(),
             acknowledged: Vec::new(),
             removals: Vec::new(),
             revisions: [0; KEYS],
             draining: false,
             first_probe: None,
-            created: SortedMap::new(),
+            created: BTreeMap::new(),
             keys: KeyHistory::default(),
             batches: FastBatches::default(),
             watcher: None,

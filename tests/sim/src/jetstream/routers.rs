@@ -8,12 +8,11 @@
 
 mod logins;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use jetwake::command::ClientCommand;
 use jetwake::event::{ClientEvent, ClientMessage};
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::subject::matches;
 use jetwake::time::{Duration, Time};
 use jetwake_router::{
@@ -55,7 +54,7 @@ struct End {
 #[derive(Debug, Default)]
 struct Client {
     connection: Option<(Machine, ConnectionId)>,
-    subscriptions: SortedSet<Subscription>,
+    subscriptions: BTreeSet<Subscription>,
 }
 
 /// The routers, their routes and their clients.
@@ -66,12 +65,12 @@ pub(crate) struct Routers {
     sharing: Option<Sharing>,
     /// The role of the clients' own server, if they have one. Its router is that of [`EDGE`].
     edge: Option<Edge>,
-    routers: SortedMap<Machine, Router>,
-    ends: SortedMap<(Machine, Machine), End>,
+    routers: BTreeMap<Machine, Router>,
+    ends: BTreeMap<(Machine, Machine), End>,
     generations: u64,
     /// The time until which each machine cannot establish routes.
-    cut_until: SortedMap<Machine, Time>,
-    clients: SortedMap<usize, Client>,
+    cut_until: BTreeMap<Machine, Time>,
+    clients: BTreeMap<usize, Client>,
     denial: Option<Denial>,
     /// The time from which no fault so far delays a revocation.
     undelayed: Time,

@@ -3,10 +3,11 @@
 //! A connection keeps the order of its messages, and loses those in flight when it closes. A message
 //! from a leaf reaches clients only, because all leaves belong to one cluster.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use jetwake::command::ClientCommand;
 use jetwake::event::{ClientEvent, ClientMessage};
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::subject::matches;
 use jetwake::time::{Duration, Time};
 
@@ -40,7 +41,7 @@ pub enum Frame {
 struct Leaf {
     number: u32,
     open: bool,
-    subscriptions: SortedSet<Subscription>,
+    subscriptions: BTreeSet<Subscription>,
     /// The arrival of the last frame to the node, and of the last to the server.
     arrivals: [Time; 2],
 }
@@ -50,7 +51,7 @@ struct Leaf {
 pub struct Server {
     dice: Dice,
     leaves: Vec<Leaf>,
-    clients: SortedMap<Subscription, SortedSet<usize>>,
+    clients: BTreeMap<Subscription, BTreeSet<usize>>,
     /// The nodes' own routers. With them, this server only carries each node's events and commands.
     pub(crate) routers: Option<Routers>,
     /// The frames that were sent, each with its arrival. The cluster schedules them.
@@ -61,7 +62,7 @@ impl Server {
     /// A server without connections or subscriptions.
     pub fn new(machines: usize, dice: Dice) -> Self {
         let leaves = vec![Leaf::default(); machines];
-        Self { dice, leaves, clients: SortedMap::new(), routers: None, sent: Vec::new() }
+        Self { dice, leaves, clients: BTreeMap::new(), routers: None, sent: Vec::new() }
     }
 
     /// A node's latest connection, whether or not it is open.
@@ -130,13 +131,13 @@ impl Server {
         if let Some(routers) = &mut self.routers {
             return routers.publish(now, message);
         }
-        let mut queues = SortedMap::<&Bytes, Vec<usize>>::new();
+        let mut queues = BTreeMap::<&Bytes, Vec<usize>>::new();
         for (at, leaf) in self.leaves.iter().enumerate() {
             let matching =
                 leaf.subscriptions.iter().filter(|(to, _)| matches(to, &message.subject));
             matching.for_each(|(_, queue)| queues.entry(queue).or_default().push(at));
         }
-        let mut leaves = SortedSet::new();
+        let mut leaves = BTreeSet::new();
         for (queue, members) in queues {
             if queue.is_empty() {
                 leaves.extend(members)

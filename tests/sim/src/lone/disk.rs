@@ -1,14 +1,13 @@
 //! The disk of a [`Lone`](super::Lone) node. It completes, holds or fails writes as the test
 //! chooses, and the test can change its contents.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use jetwake::command::{Command, LogChange, SnapshotFile, StoreChange};
 use jetwake::event::{Damage, Damaged, Event, Failure, Opened, RecoveryStatus, StoreMark};
 use jetwake::ids::{ByteCount, Index, LoadId, WriteId};
 use jetwake::memory::{Buffered, MemoryDisk};
-use jetwake::sorted::SortedSet;
 
 use crate::log::Log;
 use crate::store::Store;
@@ -26,7 +25,7 @@ pub struct LoneDisk {
     pub snapshots_in_parts: bool,
     /// Whether the node cannot know that an empty disk has lost nothing.
     pub may_be_replaced: bool,
-    unreadable: SortedSet<Index>,
+    unreadable: BTreeSet<Index>,
     log: Buffered<Log>,
     store: Store,
     pages: MemoryDisk,

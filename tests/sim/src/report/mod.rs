@@ -4,9 +4,10 @@
 //! This module prepares the data, and `page.html`, `page.css` and `page.js` draw it. Times are in
 //! microseconds.
 
+use std::collections::BTreeMap;
+
 use jetwake::command::Role;
 use jetwake::ids::GroupId;
-use jetwake::sorted::SortedMap;
 use jetwake::time::Time;
 use serde::Serialize;
 
@@ -99,13 +100,13 @@ fn micros(at: Time) -> u64 {
 struct Sorter<'a> {
     data: Data<'a>,
     record: &'a Record,
-    places: SortedMap<String, usize>,
+    places: BTreeMap<String, usize>,
     /// The open span of each machine in each group.
-    roles: SortedMap<(usize, u32), Span>,
+    roles: BTreeMap<(usize, u32), Span>,
     /// The open spans in which a machine is "down" or "paused".
-    stopped: SortedMap<(&'static str, usize), Span>,
+    stopped: BTreeMap<(&'static str, usize), Span>,
     /// The index of each message by its sender, receiver and arrival time.
-    on_the_way: SortedMap<(usize, usize, Time), usize>,
+    on_the_way: BTreeMap<(usize, usize, Time), usize>,
 }
 
 impl<'a> Sorter<'a> {

@@ -1,10 +1,10 @@
 //! Formats the event log. Identical entries of several machines at one time share a line, and
 //! repeated heartbeats and acks are only counted.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use jetwake::command::Role;
-use jetwake::sorted::SortedMap;
 use jetwake::time::Time;
 
 use crate::network::Machine;
@@ -19,7 +19,7 @@ pub(crate) struct LogFormatter {
     /// Whether each line names its group.
     groups: bool,
     /// The last heartbeat and the last ack on each link.
-    last: SortedMap<(Machine, Machine, MessageKind), String>,
+    last: BTreeMap<(Machine, Machine, MessageKind), String>,
 }
 
 #[derive(Debug)]
@@ -42,7 +42,7 @@ enum Text {
 impl LogFormatter {
     pub(crate) fn new(machines: usize) -> Self {
         let width = "n1 ".len() * machines + ">".len();
-        Self { width, groups: false, last: SortedMap::new() }
+        Self { width, groups: false, last: BTreeMap::new() }
     }
 
     /// Like [`new`](Self::new), for a cluster with several groups.

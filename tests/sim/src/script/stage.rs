@@ -1,9 +1,10 @@
 //! Runs the commands of a script on a cluster.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use jetwake::event::Request;
 use jetwake::ids::{ByteCount, GroupId, RequestId, Sequence};
-use jetwake::sorted::SortedMap;
 use jetwake::time::Duration;
 
 use super::language::{Act, ClusterPlan, Expectation, Machines, Publish, Purge};
@@ -30,7 +31,7 @@ pub(super) struct Stage {
     /// The number of log entries that were printed.
     told: usize,
     /// The outstanding requests, whose responses go into the history.
-    asked: SortedMap<RequestId, Asked>,
+    asked: BTreeMap<RequestId, Asked>,
 }
 
 #[derive(Debug)]
@@ -72,7 +73,7 @@ impl Stage {
             cluster,
             formatter: LogFormatter::new(plan.machines),
             told: 0,
-            asked: SortedMap::new(),
+            asked: BTreeMap::new(),
         }
     }
 

@@ -1,8 +1,7 @@
 //! Describes how two states differ, from their `Debug` output.
 
+use std::collections::BTreeMap;
 use std::fmt::{Debug, Write};
-
-use jetwake::sorted::SortedMap;
 
 /// Maximum lines of each state that a difference shows.
 const MAX_LINES: usize = 12;
@@ -46,7 +45,7 @@ fn lines(text: &str) -> Vec<String> {
 }
 
 fn only_in<'a>(lines: &'a [String], others: &[String]) -> Vec<&'a String> {
-    let mut counts = SortedMap::new();
+    let mut counts = BTreeMap::new();
     others.iter().for_each(|line| *counts.entry(line).or_insert(0) += 1);
     let is_matched = |count: &mut i64| std::mem::replace(count, *count - 1) > 0;
     lines.iter().filter(|line| !counts.get_mut(line).is_some_and(is_matched)).collect()
@@ -58,7 +57,7 @@ mod tests {
 
     #[test]
     fn a_diff_shows_the_differing_values_with_their_paths() {
-        let state = |middle| SortedMap::from([("a", vec![1]), ("b", vec![2, middle, 2])]);
+        let state = |middle| BTreeMap::from([("a", vec![1]), ("b", vec![2, middle, 2])]);
         assert_eq!(diff(&state(2), &state(7)), "\n- { \"b\": [ 2\n+ { \"b\": [ 7");
         assert_eq!(diff(&[0, 1, 2], &[0, 2, 1]), "\n- [ 1\n- [ 2\n+ [ 2\n+ [ 1");
         assert!(diff(&[0], &[0; 20]).ends_with("\n+ [ 0\n+ and 7 more"));

@@ -1,6 +1,7 @@
 //! The replicas of an application's state machine, compared with a reference that applies each
 //! committed entry once and never restores a snapshot.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::rc::Rc;
 
@@ -10,7 +11,6 @@ use jetwake::event::{Address, Event, Routed, Task};
 use jetwake::ids::{ByteCount, Index, RequestId};
 use jetwake::limits::Limits;
 use jetwake::machine::{Adapter, DurableMachine, Reply, SessionId};
-use jetwake::sorted::SortedMap;
 
 use super::diff::diff;
 use super::{DETERMINISTIC, Invariant, REOPENS, REPLIES, RESTORES, Reopen, Simulation, Workload};
@@ -39,15 +39,15 @@ pub(super) struct Checked<M: DurableMachine> {
     limits: Limits,
     may_fail: bool,
     may_stall: bool,
-    adapters: SortedMap<Machine, Adapter<M>>,
+    adapters: BTreeMap<Machine, Adapter<M>>,
     reference: M,
     /// The committed entries by record and position, with the reference's outputs.
-    log: SortedMap<(Index, usize), (Bytes, M::Output)>,
+    log: BTreeMap<(Index, usize), (Bytes, M::Output)>,
     /// For each entry, the proposals that were neither refused nor committed.
-    open: SortedMap<Bytes, usize>,
+    open: BTreeMap<Bytes, usize>,
     /// The last record that a reply has shown.
     acknowledged: Index,
-    pending: SortedMap<RequestId, Pending>,
+    pending: BTreeMap<RequestId, Pending>,
 }
 
 enum Pending {
@@ -70,12 +70,12 @@ where
             limits: limits.clone(),
             may_fail: simulation.options.faults.contains(&Fault::Crash),
             may_stall: simulation.options.faults.contains(&Fault::SlowDisk),
-            adapters: SortedMap::new(),
+            adapters: BTreeMap::new(),
             reference: (simulation.new_machine)(),
-            log: SortedMap::new(),
-            open: SortedMap::new(),
+            log: BTreeMap::new(),
+            open: BTreeMap::new(),
             acknowledged: Index::ZERO,
-            pending: SortedMap::new(),
+            pending: BTreeMap::new(),
         })
     }
 
@@ -364,7 +364,7 @@ where
 }
 
 /// Notes that a proposal of an entry was committed or refused.
-fn close(open: &mut SortedMap<Bytes, usize>, entry: &Bytes) -> Result<(), Broken> {
+fn close(open: &mut BTreeMap<Bytes, usize>, entry: &Bytes) -> Result<(), Broken> {
     let count = open.get_mut(entry).filter(|count| **count > 0).ok_or_else(|| {
         (REPLIES, format!("commits {} twice, or also refuses it", wording::text(entry)))
     })?;

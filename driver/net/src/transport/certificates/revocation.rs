@@ -1,9 +1,8 @@
 //! Revokes certificates: an index of issued serial numbers, and the CRL inside `ca.pem`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::OpenOptions;
 use std::io::{ErrorKind, Write};
-
-use jetwake::sorted::{SortedMap, SortedSet};
 
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
 use time::{Duration, OffsetDateTime};
@@ -76,7 +75,7 @@ impl Authority {
             .map_err(|why| file_error(&path, why))
     }
 
-    fn issued(&self, name: &str) -> Result<SortedSet<BigUint>, CertificateError> {
+    fn issued(&self, name: &str) -> Result<BTreeSet<BigUint>, CertificateError> {
         Ok(self.indexed(name)?.into_iter().chain(self.current_serial(name)).collect())
     }
 
@@ -105,8 +104,8 @@ impl Authority {
     }
 
     /// The serial numbers that this CA has revoked, each with the time of its revocation.
-    fn revoked(&self) -> SortedMap<BigUint, OffsetDateTime> {
-        let mut revoked = SortedMap::new();
+    fn revoked(&self) -> BTreeMap<BigUint, OffsetDateTime> {
+        let mut revoked = BTreeMap::new();
         for list in self.lists.iter().filter_map(|der| self.own_list(der)) {
             for entry in list.iter_revoked_certificates() {
                 revoked.insert(entry.serial().clone(), entry.revocation_date.to_datetime());

@@ -3,11 +3,11 @@
 //! The caller gives a client's hello with a reserved name, and the response has the role of a client too.
 //! A server that takes no calls responds as a peer.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use jetwake::node::formation::{CONNECT_TIMEOUT, Card, FOUND_NATS_SERVER};
-use jetwake::sorted::SortedSet;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -39,7 +39,7 @@ pub(super) async fn call(
     let found = timeout(limit, tokio::net::lookup_host(address)).await;
     let found = found.map_err(|_| "the name lookup timed out")?.map_err(|why| why.to_string())?;
     let mut calls = JoinSet::new();
-    for socket in found.collect::<SortedSet<_>>().into_iter().take(MAX_ADDRESSES) {
+    for socket in found.collect::<BTreeSet<_>>().into_iter().take(MAX_ADDRESSES) {
         let (shared, address) = (Arc::clone(shared), address.to_owned());
         calls.spawn(async move {
             let result = timeout(limit, call_one(&shared, &address, socket)).await;

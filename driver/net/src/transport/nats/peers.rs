@@ -7,6 +7,7 @@
 //! NATS does not identify a message's publisher, so the core trusts the sender named in the
 //! message. Allow only peers to publish on `$NRG.>` and `$JSC.>`.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -14,7 +15,6 @@ use jetwake::command::ClientCommand;
 use jetwake::event::{ClientEvent, ClientMessage};
 use jetwake::ids::ByteCount;
 use jetwake::limits::Limits;
-use jetwake::sorted::SortedSet;
 use jetwake::subject::Subject;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -95,7 +95,7 @@ struct State {
     /// The sending side of the latest connection.
     sender: Option<Box<Sender>>,
     /// The subjects on the server that each new connection subscribes to.
-    subjects: SortedSet<Bytes>,
+    subjects: BTreeSet<Bytes>,
 }
 
 impl PeersLink {

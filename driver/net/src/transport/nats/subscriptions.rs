@@ -1,8 +1,9 @@
 //! The subscriptions of one connection.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use jetwake::FilterTree;
-use jetwake::sorted::{SortedMap, SortedSet};
 
 use super::codec;
 use super::sender::abridged;
@@ -19,9 +20,9 @@ type Key = (Bytes, Bytes);
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions {
     /// The ID of each subscription on the server.
-    sent: SortedMap<Key, usize>,
+    sent: BTreeMap<Key, usize>,
     /// The subscriptions that cannot be sent.
-    refused: SortedSet<Key>,
+    refused: BTreeSet<Key>,
     last_id: usize,
     /// The IDs of the subscriptions that have no queue group.
     plain: FilterTree<usize>,

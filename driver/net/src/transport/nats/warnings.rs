@@ -1,9 +1,9 @@
 //! Faults of a connection that is up. Each is logged when it begins, and reported while it lasts.
 
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use jetwake::sorted::SortedMap;
 use tokio::time::Instant;
 
 use crate::LOG;
@@ -30,7 +30,7 @@ impl Warning {
 
 /// The warnings of the current connection, each with the time of its latest cause and its text.
 #[derive(Debug, Default)]
-pub(super) struct Warnings(Mutex<SortedMap<Warning, (Instant, String)>>);
+pub(super) struct Warnings(Mutex<BTreeMap<Warning, (Instant, String)>>);
 
 impl Warnings {
     /// Begins a warning, or prolongs it.
@@ -56,7 +56,7 @@ impl Warnings {
         self.current().clear();
     }
 
-    fn current(&self) -> MutexGuard<'_, SortedMap<Warning, (Instant, String)>> {
+    fn current(&self) -> MutexGuard<'_, BTreeMap<Warning, (Instant, String)>> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|warning, (since, _)| since.elapsed() < warning.duration());
         all

@@ -3,10 +3,11 @@
 //! Invariant: a loss first checks all that happened before it. A message counts as checked only if no
 //! rule of its stream, or of a reader that selects it, was waived for it.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use jetwake::config::GroupKind;
 use jetwake::ids::{GroupId, Index, Sequence};
-use jetwake::sorted::{SortedMap, SortedSet};
 use jetwake::wire::ConsumerOp;
 
 use super::{Promises, selects};
@@ -39,13 +40,13 @@ pub(super) struct Record {
     pub(super) forked_through: Sequence,
     /// The payloads that a stream has logged or applied while it was exempt, or whose records were corrupt then.
     /// They may never reach a store, nor does a message that is removed within its own record.
-    pub(super) logged: SortedSet<Bytes>,
+    pub(super) logged: BTreeSet<Bytes>,
     /// The messages that a stream has lost, and whose sequences it may have used again.
     pub(super) displaced: Vec<(Sequence, StreamMessage)>,
     /// The messages that it has stored, copied or delivered under all rules.
-    pub(super) checked: SortedSet<u64>,
+    pub(super) checked: BTreeSet<u64>,
     /// The messages that a stream has removed under all rules.
-    pub(super) removed: SortedMap<u64, Reason>,
+    pub(super) removed: BTreeMap<u64, Reason>,
 }
 
 impl Promises {
@@ -236,7 +237,7 @@ impl Cluster {
             let is_checked = self.is_link_checked(promises, *copy, source);
             self.coverage.add(waived::UNCHECKED_LINKS, u64::from(!is_checked));
         }
-        let mut states = SortedMap::new();
+        let mut states = BTreeMap::new();
         for (name, groups) in &promises.streams {
             for group in groups {
                 let held = self.model(*group).messages().keys();
@@ -262,7 +263,7 @@ impl Cluster {
         promises: &Promises,
         name: &str,
         group: GroupId,
-    ) -> SortedMap<u64, &'static str> {
+    ) -> BTreeMap<u64, &'static str> {
         let own = &promises.records[&group];
         let links = promises.links.iter().filter(|(_, source)| source.name == name);
         let links: Vec<_> = links
@@ -274,12 +275,12 @@ impl Cluster {
                 (
                     *copy,
                     source,
-                    copied.collect::<SortedSet<_>>(),
+                    copied.collect::<BTreeSet<_>>(),
                     self.is_link_checked(promises, *copy, source),
                 )
             })
             .collect();
-        let mut states = SortedMap::new();
+        let mut states = BTreeMap::new();
         for (sequence, message) in promises.ever_stored(group) {
             let Some(number) = publish_number(&message.payload) else { continue };
             let held = self.model(group).messages().get(&sequence);
