@@ -47,8 +47,8 @@ use alloc::vec::Vec;
 
 use crate::command::Command;
 use crate::config::{ConfigError, check_nonzero};
-use crate::context::Host;
 use crate::ids::{ByteCount, GroupId, GroupName, Index, PeerId, Term};
+use crate::internal::context::Host;
 use crate::limits::{Limits, Timers};
 use crate::stream::sync_subject;
 use crate::subject::Subject;

@@ -179,8 +179,7 @@ pub mod canary;
 #[cfg(not(feature = "canaries"))]
 mod canary;
 pub mod catchup;
-#[doc(hidden)]
-pub mod cluster;
+mod cluster;
 pub mod command;
 pub mod config;
 pub mod consumer;
@@ -203,16 +202,14 @@ pub mod memory;
 pub mod node;
 pub mod options;
 mod pool;
-#[doc(hidden)]
-pub mod raft;
+mod raft;
 mod recovery;
 mod relay;
 pub mod replica;
 mod setup;
 mod shard;
 pub mod status;
-#[doc(hidden)]
-pub mod stream;
+mod stream;
 pub mod subject;
 pub mod subject_transform;
 pub mod time;
@@ -234,8 +231,3 @@ pub use crate::{
     options::{DiskFeatures, Options},
     time::Time,
 };
-
-#[doc(hidden)]
-pub use internal::filter_tree::FilterTree;
-#[doc(hidden)]
-pub use internal::{budget, common, context, outbox, random, sorted, usage};

@@ -42,7 +42,7 @@ use crate::config::Config;
 use crate::declared_restore::DeclaredRestore;
 use crate::event::{Damage, Event, Failure, Opened, RecoveryStatus, SnapshotFound, StoreMark};
 use crate::ids::{GroupId, GroupName, LoadId, StoreId, WriteId};
-use crate::sorted::SortedMap;
+use crate::internal::sorted::SortedMap;
 
 #[doc(hidden)]
 pub use buffered::{Buffered, Contents};

@@ -12,18 +12,16 @@
 //! * [`Node::deadline`] returns when to send [`Event::DeadlineReached`].
 //! * [`Node::status`], [`Node::health`] and [`Node::check_invariants`] are read-only.
 
-#[doc(hidden)]
-pub mod addresses;
+pub(crate) mod addresses;
 mod contract;
 #[doc(hidden)]
-pub mod formation;
+pub(crate) mod formation;
 #[doc(hidden)]
-pub mod health;
+pub(crate) mod health;
 #[doc(hidden)]
-pub mod names;
+pub(crate) mod names;
 mod queries;
-#[doc(hidden)]
-pub mod requests;
+pub(crate) mod requests;
 mod rig;
 mod validate_config;
 

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use crate::event::{Event, StoredMessage};
 use crate::ids::{Index, LoadId, Sequence};
 use crate::internal::resend::Part;
-use crate::sorted::SortedMap;
+use crate::internal::sorted::SortedMap;
 use crate::stream::catchup::response::{Arrival, Break, Obstacle, Response, Route, is_end};
 use crate::stream::contents::Contents;
 use crate::stream::repair::incomplete::Counters;

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use super::assignments::Assignments;
-use crate::sorted::sort_by_key;
+use crate::internal::sorted::sort_by_key;
 use crate::wire::{ClientInfo, StreamAlternate};
 
 /// Returns the named stream and its mirrors: those in the client's cluster first, then in the order

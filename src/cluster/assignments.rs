@@ -18,7 +18,7 @@ use core::ops::Bound;
 
 use super::stream_index::StreamIndex;
 use crate::ids::PeerId;
-use crate::sorted::{SortedMap, SortedSet};
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::wire::{
     ClientInfo, ConsumerAssignment, LetGo, MetaSnapshot, MetaStream, RaftGroup, StreamAssignment,
 };

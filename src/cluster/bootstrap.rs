@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 
 use super::meta::Meta;
 use crate::ids::{Index, PeerId};
-use crate::sorted::SortedMap;
+use crate::internal::sorted::SortedMap;
 use crate::wire::{MetaOp, MetaSnapshot, RaftGroup};
 
 /// The groups named by the meta log since groups were last opened.

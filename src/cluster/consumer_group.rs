@@ -9,8 +9,8 @@ use alloc::vec::Vec;
 
 use super::servers::Servers;
 use crate::ids::PeerId;
-use crate::random::Random;
-use crate::sorted::sort_by_key;
+use crate::internal::random::Random;
+use crate::internal::sorted::sort_by_key;
 use crate::wire::{
     ConsumerAssignment, ConsumerConfig, RaftGroup, RetentionPolicy, StorageType, StreamAssignment,
     StreamConfig,
@@ -90,7 +90,7 @@ pub fn create_group_for_consumer(
 }
 
 /// Generates a group name for a stream (`S`) or consumer (`C`), such as `C-R3F-x4Dz0aQ9`.
-pub fn group_name(
+pub(crate) fn group_name(
     kind: &str,
     replicas: usize,
     storage: StorageType,

@@ -18,9 +18,9 @@ use super::meta::Meta;
 use super::proposal::Decided;
 use super::watches::relocate;
 use crate::ids::PeerId;
+use crate::internal::random::Random;
+use crate::internal::sorted::{SortedMap, SortedSet, sort_by_key};
 use crate::raft::Members;
-use crate::random::Random;
-use crate::sorted::{SortedMap, SortedSet, sort_by_key};
 use crate::wire::control::Unfit;
 use crate::wire::{ConsumerAssignment, ConsumerChange, RaftGroup, StreamAssignment};
 

@@ -11,7 +11,7 @@ use alloc::string::{String, ToString};
 
 use super::assignments::{Assignments, StreamKey};
 use crate::internal::filter_tree::any_collide;
-use crate::sorted::SortedMap;
+use crate::internal::sorted::SortedMap;
 use crate::wire::{ConsumerAssignment, StreamAssignment};
 
 /// Proposals in flight.

@@ -9,15 +9,15 @@ use alloc::vec::Vec;
 
 use super::servers::Servers;
 use crate::ids::PeerId;
+use crate::internal::sorted::sort_by;
 use crate::raft::{PeerStatus, Status};
-use crate::sorted::sort_by;
 use crate::stream::catchup::peers::CatchupPeers;
 use crate::time::{Duration, Time};
 use crate::wire::{ClusterInfo, GoTime, PeerInfo, RaftGroup};
 
 /// One member's view of its group and cluster.
 #[derive(Clone, Copy, Debug)]
-pub struct View<'a> {
+pub(crate) struct View<'a> {
     /// This member.
     pub me: PeerId,
     /// The current time.
@@ -39,7 +39,7 @@ pub struct View<'a> {
 /// Describes a group: its leader and the other replicas sorted by name, or all replicas if it has
 /// no leader. A replica whose name is unknown gets a placeholder with its id, and no lag, which
 /// would be misleading.
-pub fn cluster_info(view: View<'_>) -> ClusterInfo {
+pub(crate) fn cluster_info(view: View<'_>) -> ClusterInfo {
     let leader = view.status.leader;
     let mut replicas: Vec<PeerInfo> = match leader {
         Some(_) => view.status.peers.iter().map(|peer| peer_info(view, peer)).collect(),
@@ -134,7 +134,7 @@ pub(crate) fn add_joining(
 }
 
 /// Describes a group from its assignment and the server names alone.
-pub fn assigned_cluster_info<'a>(
+pub(crate) fn assigned_cluster_info<'a>(
     group: &RaftGroup,
     name: impl Fn(&PeerId) -> Option<&'a str>,
 ) -> ClusterInfo {
@@ -156,7 +156,11 @@ pub fn assigned_cluster_info<'a>(
 /// Describes a group in which no replica responds: the known servers, all marked offline.
 ///
 /// Upstream: `offlineClusterInfo`.
-pub fn offline_cluster_info(cluster: &str, group: &RaftGroup, servers: &Servers) -> ClusterInfo {
+pub(crate) fn offline_cluster_info(
+    cluster: &str,
+    group: &RaftGroup,
+    servers: &Servers,
+) -> ClusterInfo {
     let replica = |peer: &PeerId| {
         let name = servers.get(peer)?.name.clone();
         Some(PeerInfo { name, offline: true, peer: Some(*peer), ..PeerInfo::default() })

@@ -20,7 +20,7 @@ const LEADERLESS_DELAY: Duration = Duration::from_millis(500);
 
 /// The stream or consumer that an info request is about.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Topic {
+pub(crate) struct Topic {
     /// The account; empty if there is none.
     pub account: String,
     /// The stream.
@@ -33,7 +33,7 @@ pub struct Topic {
 
 impl Topic {
     /// The subject of its info requests.
-    pub fn subject(&self) -> Subject {
+    pub(crate) fn subject(&self) -> Subject {
         match &self.consumer {
             Some(consumer) => consumer_info_subject(&self.account, &self.stream, consumer),
             None => info_subject(&self.account, &self.stream),
@@ -48,7 +48,7 @@ pub fn info_subject(account: &str, stream: &str) -> Subject {
 }
 
 /// The subject of info requests to a consumer's replicas.
-pub fn consumer_info_subject(account: &str, stream: &str, consumer: &str) -> Subject {
+pub(crate) fn consumer_info_subject(account: &str, stream: &str, consumer: &str) -> Subject {
     subject::consumer_info(account_token(account), stream, consumer)
 }
 
@@ -58,7 +58,7 @@ const fn account_token(account: &str) -> &str {
 
 /// A member's state when an info request arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Standing {
+pub(crate) struct Standing {
     /// This member.
     pub me: PeerId,
     /// The leader, as far as this member knows.
@@ -81,7 +81,7 @@ impl Standing {
 
 /// Info requests whose response is delayed.
 #[derive(Debug, Default)]
-pub struct InfoRequests {
+pub(crate) struct InfoRequests {
     waiting: VecDeque<(Time, Subject)>,
 }
 
@@ -90,7 +90,7 @@ impl InfoRequests {
     ///
     /// A member must run for `lost_quorum` before it concludes that there is no leader. At most
     /// `max_waiting` requests are queued; further ones get no response.
-    pub fn asked(
+    pub(crate) fn asked(
         &mut self,
         now: Time,
         reply: Subject,
@@ -111,12 +111,12 @@ impl InfoRequests {
     }
 
     /// Takes the reply subject of the next request whose delay has elapsed.
-    pub fn due(&mut self, now: Time) -> Option<Subject> {
+    pub(crate) fn due(&mut self, now: Time) -> Option<Subject> {
         self.waiting.pop_front_if(|(due, _)| *due <= now).map(|(_, reply)| reply)
     }
 
     /// When the next response is due.
-    pub fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         self.waiting.front().map(|(due, _)| *due)
     }
 }

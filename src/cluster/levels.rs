@@ -16,13 +16,13 @@ const VERSION: &str = "_nats.ver";
 const LEVEL: &str = "_nats.level";
 
 /// Adds this server's version and API level to the metadata of a response.
-pub fn add_version(metadata: &mut BTreeMap<String, String>) {
+pub(crate) fn add_version(metadata: &mut BTreeMap<String, String>) {
     metadata.insert(VERSION.into(), env!("CARGO_PKG_VERSION").into());
     metadata.insert(LEVEL.into(), API_LEVEL.to_string());
 }
 
 /// Records the API level that a consumer requires: the lowest that has all features it uses.
-pub fn note_consumer_level(config: &mut ConsumerConfig) {
+pub(crate) fn note_consumer_level(config: &mut ConsumerConfig) {
     drop_dynamic(&mut config.metadata);
     config.metadata.insert(REQUIRED_LEVEL.into(), consumer_level(config).to_string());
 }
@@ -38,7 +38,7 @@ pub(crate) fn consumer_level(config: &ConsumerConfig) -> u32 {
 }
 
 /// Copies the required level from the previous configuration, so that the two can be compared.
-pub fn keep_consumer_level(config: &mut ConsumerConfig, before: &ConsumerConfig) {
+pub(crate) fn keep_consumer_level(config: &mut ConsumerConfig, before: &ConsumerConfig) {
     drop_dynamic(&mut config.metadata);
     match before.metadata.get(REQUIRED_LEVEL) {
         Some(level) => config.metadata.insert(REQUIRED_LEVEL.into(), level.clone()),
@@ -68,7 +68,7 @@ pub(crate) fn stream_level(config: &StreamConfig) -> u32 {
 }
 
 /// Copies the required level from the previous configuration, so that the two can be compared.
-pub fn keep_stream_level(config: &mut StreamConfig, before: &StreamConfig) {
+pub(crate) fn keep_stream_level(config: &mut StreamConfig, before: &StreamConfig) {
     drop_dynamic(&mut config.metadata);
     match before.metadata.get(REQUIRED_LEVEL) {
         Some(level) => config.metadata.insert(REQUIRED_LEVEL.into(), level.clone()),

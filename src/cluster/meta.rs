@@ -30,8 +30,8 @@ use super::snapshot_steps::SnapshotSteps;
 use super::watches::is_watch;
 use crate::config::MetaConfig;
 use crate::ids::{ByteCount, Index, PeerId};
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::limits::Limits;
-use crate::sorted::{SortedMap, SortedSet};
 use crate::stream::check_assigned;
 use crate::time::Time;
 use crate::wire::control::{EntryId, Unfit};
@@ -123,7 +123,7 @@ pub enum MetaError {
 ///
 /// # Errors
 /// See [`MetaSnapshot::decode`].
-pub fn check_snapshot(data: &Bytes, limits: &Limits) -> Result<(), WireError> {
+pub(crate) fn check_snapshot(data: &Bytes, limits: &Limits) -> Result<(), WireError> {
     MetaSnapshot::decode(data, limits).map(|_| ())
 }
 

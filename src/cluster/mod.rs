@@ -10,24 +10,24 @@
 //! * Queries: `info` and `alternates` report where a stream is, and `info_request` decides which
 //!   replica responds.
 
-pub mod alternates;
-pub mod assignments;
+pub(crate) mod alternates;
+pub(crate) mod assignments;
 mod bootstrap;
 pub(crate) mod committed;
 pub(crate) mod configs;
-pub mod consumer_group;
+pub(crate) mod consumer_group;
 mod consumer_remap;
 pub(crate) mod deletions;
 pub(crate) mod headroom;
-pub mod inflight;
-pub mod info;
-pub mod info_request;
-pub mod levels;
-pub mod meta;
-pub mod placement;
+pub(crate) mod inflight;
+pub(crate) mod info;
+pub(crate) mod info_request;
+pub(crate) mod levels;
+pub(crate) mod meta;
+pub(crate) mod placement;
 pub(crate) mod proposal;
-pub mod recovery;
-pub mod servers;
+pub(crate) mod recovery;
+pub(crate) mod servers;
 pub(crate) mod snapshot_steps;
 mod stream_index;
 

@@ -16,8 +16,8 @@ use super::assignments::Assignments;
 use super::headroom::Headroom;
 use super::servers::{Rank, Server, Servers};
 use crate::ids::PeerId;
-use crate::random::Random;
-use crate::sorted::{SortedSet, sort_by_key};
+use crate::internal::random::Random;
+use crate::internal::sorted::{SortedSet, sort_by_key};
 use crate::stream::costs::reservation;
 use crate::wire::{StorageType, StreamConfig};
 

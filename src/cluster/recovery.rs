@@ -14,7 +14,7 @@ use super::assignments::{
     Assignments, Change, StreamKey, keyed, name_and_group, names_and_groups, resize,
 };
 use crate::ids::PeerId;
-use crate::sorted::SortedMap;
+use crate::internal::sorted::SortedMap;
 use crate::wire::{ConsumerAssignment, MetaOp, MetaSnapshot, RaftGroup, StreamAssignment};
 
 type Consumers = SortedMap<StreamKey, SortedMap<String, ConsumerAssignment>>;

@@ -9,7 +9,7 @@ use core::cmp::Reverse;
 
 pub use crate::event::{Resources, Server};
 use crate::ids::{ByteCount, PeerId};
-use crate::sorted::{SortedMap, sort_by_key};
+use crate::internal::sorted::{SortedMap, sort_by_key};
 use crate::wire::StorageType;
 use crate::wire::control::Unfit;
 

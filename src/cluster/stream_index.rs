@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use super::assignments::{Assigned, StreamKey};
 use crate::ids::PeerId;
 use crate::internal::filter_tree::FilterTree;
-use crate::sorted::SortedMap;
+use crate::internal::sorted::SortedMap;
 
 /// The subjects of each account's streams, and the load of each server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -11,8 +11,8 @@ use alloc::string::String;
 
 use super::consumer_group::{group_name, replicas};
 use crate::ids::{PeerId, Sequence};
-use crate::random::Random;
-use crate::sorted::{SortedMap, SortedSet, sort_by_key};
+use crate::internal::random::Random;
+use crate::internal::sorted::{SortedMap, SortedSet, sort_by_key};
 use crate::wire::control::Unfit;
 use crate::wire::{
     AckPolicy, ConsumerAssignment, ConsumerConfig, DeliverPolicy, RaftGroup, StorageType,

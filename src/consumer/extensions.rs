@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::steps::{self, Rules, StepError};
 use crate::ids::Sequence;
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::internal::trail::{Landmark, Trail};
-use crate::sorted::{SortedMap, SortedSet};
 use crate::wire::{AckPolicy, ConsumerOp, ConsumerState, Fault, Pending, WireError};
 
 /// The first byte of a snapshot that starts with this state.

@@ -24,8 +24,8 @@ use core::ops::RangeInclusive;
 use bytes::Bytes;
 
 use crate::ids::{Index, Sequence};
+use crate::internal::sorted::SortedSet;
 use crate::ledger::tree_bytes;
-use crate::sorted::SortedSet;
 use crate::time::Time;
 use crate::wire::Pending;
 use crate::wire::{AckPolicy, ConsumerConfig, ConsumerOp, ConsumerState, DeliverPolicy, WireError};

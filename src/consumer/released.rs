@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::Consumer;
 use crate::ids::{Sequence, StoreId};
-use crate::sorted::SortedSet;
+use crate::internal::sorted::SortedSet;
 use crate::wire::{
     AckPolicy, ConsumerOp, ConsumerState, DeliverPolicy, Fault, RetentionPolicy, WireError,
 };

@@ -10,8 +10,8 @@ use crate::cluster::meta::Meta;
 use crate::exchange::ToShard;
 use crate::groups::meta_host::MetaHost;
 use crate::ids::{Index, PeerId};
+use crate::internal::sorted::SortedMap;
 use crate::raft::ReadIndex;
-use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wire::control::{Control, MetaRead};
 

@@ -10,12 +10,12 @@
 use alloc::vec::Vec;
 
 use crate::cluster::assignments::StreamKey;
-use crate::context::Context;
 use crate::groups::group::{Group, StateMachine};
 use crate::ids::{PeerId, RequestId, Term};
+use crate::internal::context::Context;
+use crate::internal::sorted::SortedSet;
 use crate::jetstream::api::rules::requests::Asked;
 use crate::raft::Status;
-use crate::sorted::SortedSet;
 use crate::time::Time;
 use crate::wire::GoTime;
 

@@ -11,10 +11,10 @@ use crate::exchange::{ClusterView, LateDeletions, MetaStatus, Openings, Reassign
 use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::groups::meta_host::{MetaHost, is_outside};
+use crate::internal::sorted::SortedSet;
 use crate::raft::Health;
 use crate::recovery::Incarnation;
 use crate::replica::Member;
-use crate::sorted::SortedSet;
 use crate::wire::RetentionPolicy;
 use crate::wire::control::Channel;
 

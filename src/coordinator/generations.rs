@@ -27,10 +27,10 @@ use crate::groups::meta_host::MetaHost;
 use crate::groups::recovery::rollback::{review_unassigned, reviewed_through};
 use crate::ids::{PeerId, WriteId};
 use crate::internal::cluster_facts::Rollback;
-use crate::random::Random;
+use crate::internal::random::Random;
+use crate::internal::sorted::SortedMap;
 use crate::recovery::lineage::Lineage;
 use crate::recovery::rollback::is_former_majority;
-use crate::sorted::SortedMap;
 use crate::subject::Subject;
 use crate::time::{Duration, Time};
 use crate::wire::control::generation::{

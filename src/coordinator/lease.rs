@@ -14,8 +14,8 @@ use crate::cluster::deletions::Deletion;
 use crate::cluster::meta::Meta;
 use crate::exchange::Fence;
 use crate::ids::{Index, PeerId};
+use crate::internal::sorted::SortedMap;
 use crate::raft::{Members, Raft};
-use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wire::control::{MetaProgress, Stamp, Vitals};
 

@@ -9,8 +9,8 @@ use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::ids::{GroupId, Index, LoadId, StoreId, WriteId};
 use crate::internal::outbox::remove_sorted;
+use crate::internal::sorted::SortedMap;
 use crate::raft::{Awaited, AwaitedCommand, Health};
-use crate::sorted::SortedMap;
 use crate::time::Time;
 
 /// Maximum entries for the records that one state machine has not processed. Nothing else need limit

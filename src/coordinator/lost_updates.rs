@@ -9,12 +9,12 @@ use alloc::vec::Vec;
 use crate::cluster::assignments::StreamKey;
 use crate::cluster::meta::Meta;
 use crate::cluster::proposal::Decided;
-use crate::context::Context;
 use crate::groups::group::Group;
 use crate::ids::RequestId;
+use crate::internal::context::Context;
+use crate::internal::random::Random;
 use crate::jetstream::api::request::ApiRequest;
 use crate::jetstream::api::rules::requests::Asked;
-use crate::random::Random;
 use crate::wire::{GoTime, StreamAssignment, StreamConfig};
 
 /// Runs after each step of the meta group. A report that it cannot act on now is repeated.

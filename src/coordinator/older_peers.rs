@@ -9,7 +9,7 @@ use crate::command::{Command, Destination, Report};
 use crate::exchange::PeerMessage;
 use crate::groups::Groups;
 use crate::ids::PeerId;
-use crate::sorted::SortedSet;
+use crate::internal::sorted::SortedSet;
 use crate::wire::control::Channel;
 
 #[derive(Debug, Default)]

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{GroupName, Index, PeerId, Sequence, Term};
-use crate::sorted::sort_by_key;
+use crate::internal::sorted::sort_by_key;
 
 /// The contents of a group's disk when it is opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,9 +1,9 @@
 //! Charges a stream's stored bytes, and those in flight, to its node and its account.
 
 use super::group::Group;
-use crate::context::Context;
-use crate::usage::Usage;
-use crate::usage::arrivals::near_limits;
+use crate::internal::context::Context;
+use crate::internal::usage::Usage;
+use crate::internal::usage::arrivals::near_limits;
 use crate::wire::StorageType;
 
 /// The accounting of one step of a stream.

@@ -11,9 +11,9 @@ use super::group::{Group, StateMachine, done};
 use super::{error_answer, refusal};
 use crate::command::{Answer, Report};
 use crate::consumer::{Consumer, ConsumerError, Decided};
-use crate::context::Context;
 use crate::event::ConsumerAction;
 use crate::ids::RequestId;
+use crate::internal::context::Context;
 use crate::raft::Committed;
 use crate::wire::{AckPolicy, ApiError, ConsumerOp, ConsumerState, EntryKind};
 

@@ -5,8 +5,8 @@
 //!
 //! Invariant: two members remain, and the assignment does not change, so no replica is erased.
 
-use crate::context::Context;
 use crate::ids::PeerId;
+use crate::internal::context::Context;
 use crate::raft::Raft;
 use crate::wire::control::Unfit;
 

@@ -2,8 +2,8 @@
 
 use super::group::{Group, StateMachine};
 use super::recovery::advance_alone;
-use crate::context::Context;
 use crate::event::Damaged;
+use crate::internal::context::Context;
 
 impl Group {
     /// See [`Event::Corrupt`](crate::event::Event::Corrupt).

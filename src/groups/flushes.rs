@@ -11,9 +11,9 @@
 use alloc::collections::VecDeque;
 
 use super::Groups;
-use crate::common::Common;
 use crate::ids::{GroupId, WriteId};
-use crate::sorted::SortedSet;
+use crate::internal::common::Common;
+use crate::internal::sorted::SortedSet;
 use crate::time::{Duration, Time};
 
 /// The time after which a flush no longer holds others back. Followers can commit without the

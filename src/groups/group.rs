@@ -27,9 +27,10 @@ use crate::cluster::meta::{self, Meta};
 use crate::command::{Answer, Leadership, Report};
 use crate::config::{GroupConfig, GroupKind};
 use crate::consumer::{self, Consumer};
-use crate::context::Context;
 use crate::event::{AsideCopy, Damaged, Failure, Opened, Request, StoreMark};
 use crate::ids::{GroupId, GroupName, Index, LoadId, PeerId, RequestId, Term};
+use crate::internal::context::Context;
+use crate::internal::usage::AccountNumber;
 use crate::limits::Limits;
 use crate::raft::{self, Change, Raft, StateForm, Status};
 use crate::recovery::halt::Cause;
@@ -38,7 +39,6 @@ use crate::stream::repair::incomplete::stored_target;
 use crate::stream::{Stream, decode_snapshot};
 use crate::subject::{Kind, Subject};
 use crate::time::Time;
-use crate::usage::AccountNumber;
 use crate::wake::{Wake, earliest};
 use crate::wire::{ApiError, ApiResponse, EntryKind, ResponseType, StorageType, WireError};
 
@@ -84,7 +84,7 @@ pub(crate) struct Group {
     pub(super) announced: Leadership,
     /// The bytes in memory and in files that are charged to `account`.
     pub(super) charged: [u64; 2],
-    /// Its share of the node's [arriving](crate::usage::arrivals) bytes.
+    /// Its share of the node's [arriving](crate::internal::usage::arrivals) bytes.
     pub(super) arriving: [u64; 2],
     /// Its share of the [footprint](super::footprint).
     pub(super) footprint: Summand,

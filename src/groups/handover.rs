@@ -8,10 +8,10 @@ use alloc::vec::Vec;
 use super::Groups;
 use super::group::Group;
 use super::succession::{Goal, Succession};
-use crate::context::Context;
 use crate::ids::{GroupId, PeerId, Term};
+use crate::internal::context::Context;
+use crate::internal::sorted::SortedMap;
 use crate::replica::Member;
-use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wire::control::Unfit;
 

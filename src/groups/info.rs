@@ -14,10 +14,10 @@ use crate::cluster::info::{View, adapt_for_clients, allow_for_writes, cluster_in
 use crate::cluster::info_request::Topic;
 use crate::cluster::levels::{add_version, note_stream_level};
 use crate::consumer::Consumer;
-use crate::context::Context;
 use crate::event::RecoveryStatus;
 use crate::ids::{LogSize, PeerId};
 use crate::internal::contacts::Contacts;
+use crate::internal::context::Context;
 use crate::limits::Timers;
 use crate::raft::{Health, Lacking, Raft, Status};
 use crate::stream::Stream;

@@ -3,8 +3,8 @@
 use super::group::{Group, StateMachine};
 use super::info::{Names, consumer_info, stream_info};
 use crate::cluster::info_request::{InfoRequests, Standing, Topic};
-use crate::context::Context;
 use crate::exchange::Presence;
+use crate::internal::context::Context;
 use crate::subject::Subject;
 use crate::time::Time;
 use crate::wire::{ConsumerInfo, StreamInfo};

@@ -5,8 +5,8 @@
 use alloc::vec::Vec;
 
 use crate::ids::{GroupId, Sequence};
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::internal::usage::AccountNumber;
-use crate::sorted::{SortedMap, SortedSet};
 
 /// A change to one group.
 #[derive(Debug)]

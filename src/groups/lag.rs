@@ -5,11 +5,11 @@
 //! no other can be elected. A move counts only on replicas that have reported the state as applied.
 
 use crate::command::Report;
-use crate::context::Context;
 use crate::event::Call;
 use crate::ids::{GroupId, Index, PeerId, Term};
+use crate::internal::context::Context;
+use crate::internal::sorted::SortedMap;
 use crate::raft::Raft;
-use crate::sorted::SortedMap;
 use crate::time::Time;
 use crate::wake::earliest;
 

@@ -11,9 +11,9 @@ use super::{error_answer, refusal};
 use crate::canary::inject_bug;
 use crate::cluster::configs::LINEARIZABLE;
 use crate::command::{Answer, Success};
-use crate::context::Context;
 use crate::event::{Query, Request};
 use crate::ids::RequestId;
+use crate::internal::context::Context;
 use crate::raft::ReadIndex;
 use crate::wire::{ApiError, StreamConfig};
 

@@ -21,10 +21,10 @@ use serde_json::Value;
 
 use super::group::{Group, StateMachine};
 use crate::command::{Command, Destination, Report, SettingDifference};
-use crate::context::Context;
 use crate::ids::{PeerId, Term};
+use crate::internal::context::Context;
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::raft::Raft;
-use crate::sorted::{SortedMap, SortedSet};
 use crate::stream::{Stream, check_config, check_described};
 use crate::subject::Subject;
 use crate::time::{Duration, Time};

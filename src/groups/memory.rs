@@ -8,12 +8,12 @@ use super::group::{Group, StateMachine};
 use crate::cluster::assignments::Assignments;
 use crate::cluster::headroom::Headroom;
 use crate::command::{ClientCommand, Command};
-use crate::context::Context;
 use crate::ids::ByteCount;
 use crate::internal::allowances::{Allowances, Share};
+use crate::internal::context::Context;
+use crate::internal::outbox::Outbox;
 use crate::ledger::{Holdings, Kind, Ledger, Part, Stage};
 use crate::limits::Limits;
-use crate::outbox::Outbox;
 use crate::raft::LogMemory;
 use crate::stream::costs::ROW;
 

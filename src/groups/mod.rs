@@ -73,26 +73,27 @@ use self::slots::Slots;
 use self::stretch::Stretch;
 use self::timers::Timers;
 use self::view::View;
-use crate::budget::Budget;
 use crate::canary::inject_bug;
 use crate::command::Answer;
 use crate::common::Common;
 use crate::config::{Config, GroupKind};
 use crate::consumer::Consumer;
-use crate::context::Context;
 use crate::exchange::ToCoordinator;
 use crate::ids::{GroupId, GroupName, PeerId};
+use crate::internal::budget::Budget;
+use crate::internal::common::Common;
+use crate::internal::context::Context;
 use crate::internal::open_batches::OpenBatches;
+use crate::internal::outbox::Outbox;
+use crate::internal::random::Random;
+use crate::internal::sorted::SortedMap;
+use crate::internal::usage::{AccountNumber, Usage};
 use crate::ledger::Part;
 use crate::limits::Limits;
-use crate::outbox::Outbox;
 use crate::raft::{Health, ProposeError};
-use crate::random::Random;
 use crate::setup::Setup;
-use crate::sorted::SortedMap;
 use crate::stream::Stream;
 use crate::time::Time;
-use crate::usage::{AccountNumber, Usage};
 use crate::wake::{Wake, earliest};
 use crate::wire::{ApiError, ClientInfo, PublishAckResponse};
 
@@ -100,7 +101,7 @@ use crate::wire::{ApiError, ClientInfo, PublishAckResponse};
 /// leaves the other fields free.
 macro_rules! borrow_context {
     ($groups:ident, $account:expr, $timers:expr) => {
-        $crate::context::Context {
+        $crate::internal::context::Context {
             now: $groups.now,
             limits: $groups.memory.limits(&$groups.config.limits),
             timers: $timers,
@@ -423,7 +424,7 @@ pub(crate) fn names_of_peers(config: &Config) -> BTreeMap<PeerId, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::budget::Charge;
+    use crate::internal::budget::Charge;
 
     /// Upstream defect 46.
     #[test]

@@ -2,7 +2,7 @@
 
 use super::group::{Group, StateMachine};
 use crate::command::{Command, Leadership};
-use crate::outbox::Outbox;
+use crate::internal::outbox::Outbox;
 
 impl Group {
     pub(crate) fn leadership(&self) -> Leadership {

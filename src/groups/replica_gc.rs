@@ -15,10 +15,10 @@ use super::Groups;
 use super::recovery::{Superseded, facts};
 use crate::command::Command;
 use crate::ids::{GroupId, GroupName, PeerId};
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::raft::Position;
 use crate::recovery::Incarnation;
 use crate::recovery::decide::{Fate, fate_of_removed};
-use crate::sorted::{SortedMap, SortedSet};
 use crate::wire::RaftGroup;
 
 /// The local replicas of groups that removed this server.

@@ -8,9 +8,9 @@
 
 use super::Groups;
 use super::group::Group;
-use crate::common::Common;
-use crate::context::Context;
 use crate::ids::PeerId;
+use crate::internal::common::Common;
+use crate::internal::context::Context;
 use crate::raft::{Change, Raft};
 use crate::replica::Member;
 use crate::time::Time;

@@ -13,7 +13,7 @@
 //! nats-server counts a peer as soon as it has the log.
 
 use super::group::{Group, StateMachine};
-use crate::context::Context;
+use crate::internal::context::Context;
 
 impl Group {
     /// Asks a joining peer which messages it has, and admits it once it has all.

@@ -10,7 +10,7 @@ use crate::cluster::assignments::StreamKey;
 use crate::config::GroupKind;
 use crate::exchange::ToSibling;
 use crate::ids::GroupId;
-use crate::random::Random;
+use crate::internal::random::Random;
 use crate::wire::ClientInfo;
 use crate::wire::control::{Control, Exchange};
 

@@ -5,7 +5,7 @@ use crate::consumer::Consumer;
 use crate::ids::GroupId;
 use crate::internal::hashed::HashMap;
 use crate::internal::opaque_box::OpaqueBox;
-use crate::sorted::SortedSet;
+use crate::internal::sorted::SortedSet;
 
 /// The open groups. Ids are never reused, so this is a map: a closed group must cost neither memory
 /// nor time.

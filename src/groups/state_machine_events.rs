@@ -11,9 +11,9 @@ use bytes::Bytes;
 use super::group::{Group, StateMachine};
 use super::plain::refuse_state;
 use crate::command::{CheckpointUpdate, Command, Report, SnapshotRefusal};
-use crate::context::Context;
 use crate::event::StateMachineEvent;
 use crate::ids::Index;
+use crate::internal::context::Context;
 use crate::machine::identity_of;
 
 impl Group {

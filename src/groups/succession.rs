@@ -7,8 +7,8 @@
 use alloc::boxed::Box;
 
 use super::group::{Group, StateMachine};
-use crate::context::Context;
 use crate::ids::PeerId;
+use crate::internal::context::Context;
 use crate::stream::costs::open_batch_bytes;
 use crate::time::{Duration, Time};
 use crate::wire::control::Unfit;

@@ -1,6 +1,6 @@
 //! A timer for many requests whose deadlines are in no order.
 
-use crate::context::Context;
+use crate::internal::context::Context;
 use crate::time::Time;
 
 /// The time of the next search for expired requests. It is at most an eighth of a heartbeat late.

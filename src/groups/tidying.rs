@@ -7,9 +7,9 @@ use core::mem::take;
 use super::group::StateMachine;
 use super::slots::Slots;
 use crate::ids::GroupId;
-use crate::outbox::Outbox;
+use crate::internal::outbox::Outbox;
+use crate::internal::sorted::SortedSet;
 use crate::raft::LogMemory;
-use crate::sorted::SortedSet;
 use crate::time::{Duration, Time};
 
 /// The change of a group's memory in one step from which it counts as a burst.

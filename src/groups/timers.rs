@@ -2,7 +2,7 @@
 
 use crate::ids::GroupId;
 use crate::internal::hashed::HashMap;
-use crate::sorted::SortedSet;
+use crate::internal::sorted::SortedSet;
 use crate::time::Time;
 use crate::wake::Wake;
 

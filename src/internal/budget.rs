@@ -10,7 +10,7 @@
 //! Upstream: the `gcb*` family in `server/jetstream_cluster.go`.
 
 use crate::ids::{GroupId, PeerId};
-use crate::sorted::SortedMap;
+use crate::internal::sorted::SortedMap;
 use crate::subject::Token;
 
 /// A node's bytes in flight, and the catchups that wait for capacity.
@@ -38,7 +38,7 @@ struct Share {
 }
 
 /// A catchup that a group serves, identified by the token of its acknowledgement subject.
-pub type Waiter = (GroupId, Token);
+pub(crate) type Waiter = (GroupId, Token);
 
 impl Budget {
     /// Creates a budget of `max` bytes, of which one peer may use `max_per_peer`.

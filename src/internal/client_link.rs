@@ -18,7 +18,7 @@ use super::filter_tree::FilterTree;
 use crate::command::Answer;
 use crate::event::ClientMessage;
 use crate::ids::{GroupId, RequestId};
-use crate::sorted::{SortedMap, SortedSet};
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::wire::ClientInfo;
 
 /// The prefix of API subjects.

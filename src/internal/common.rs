@@ -7,10 +7,10 @@ use crate::internal::cluster_facts::ClusterFacts;
 use crate::internal::contacts::Contacts;
 use crate::internal::fitness::Fitness;
 use crate::internal::occupancy::{Arriving, Occupancy};
+use crate::internal::sorted::SortedSet;
 use crate::internal::turns::Turns;
 use crate::internal::work::Scheduler;
 use crate::options::{DiskFeatures, Options};
-use crate::sorted::SortedSet;
 use crate::time::WallClock;
 
 /// What a group may know of its node, and what it shares with the other groups.

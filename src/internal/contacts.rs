@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use crate::ids::PeerId;
-use crate::sorted::SortedMap;
+use crate::internal::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wire::control::SleepChange;
 

@@ -1,14 +1,14 @@
 //! The node-wide state that a group may use while it handles one event.
 
-use crate::budget::Budget;
-use crate::common::Common;
+use crate::internal::budget::Budget;
+use crate::internal::common::Common;
 use crate::internal::open_batches::OpenBatches;
+use crate::internal::outbox::Outbox;
+use crate::internal::random::Random;
+use crate::internal::usage::Stored;
 use crate::limits::{Limits, Timers};
 use crate::options::{DiskFeatures, Options};
-use crate::outbox::Outbox;
-use crate::random::Random;
 use crate::time::Time;
-use crate::usage::Stored;
 
 /// Node-wide state, borrowed by one group for one event.
 #[derive(Debug)]

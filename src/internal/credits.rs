@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use crate::sorted::{SortedMap, SortedSet};
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::time::{Duration, Time};
 
 /// Maximum requests without a response. Further readers ask once there is one.

@@ -9,7 +9,7 @@
 use crate::ids::PeerId;
 use crate::internal::clock_lead::ClockLead;
 use crate::internal::pairs::Pairs;
-use crate::sorted::{SortedMap, SortedSet};
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::time::{Duration, Time};
 use crate::wire::control::{Condition, Unfit, Vitals};
 

@@ -1,7 +1,7 @@
 //! How full a node's storage is. Each pair of numbers has the bytes in memory, and those in files.
 
 use crate::ids::GroupId;
-use crate::sorted::SortedSet;
+use crate::internal::sorted::SortedSet;
 
 #[derive(Debug, Default)]
 pub(crate) struct Occupancy {

@@ -18,8 +18,8 @@ use crate::command::{
 };
 use crate::event::StoreMark;
 use crate::ids::{ByteCount, GroupId, Index, LoadId, RequestId, Sequence, StoreId, WriteId};
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::internal::submitted::Submitted;
-use crate::sorted::{SortedMap, SortedSet};
 use crate::subject::Subject;
 
 /// A first-in, first-out queue of commands.

@@ -11,9 +11,9 @@ use alloc::vec::Vec;
 
 use crate::ids::PeerId;
 use crate::internal::contacts::{Contact, Contacts};
+use crate::internal::random::Random;
+use crate::internal::sorted::SortedMap;
 use crate::limits::Timers;
-use crate::random::Random;
-use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wire::control::{Pulse, SleepChange};
 

@@ -5,7 +5,7 @@
 //! [`SortedMap`] and [`SortedSet`] have the methods, the order and the serialized form of
 //! `BTreeMap` and `BTreeSet`, and compile several times as fast.
 //!
-//! Use the standard collections in the documented API, and for a collection that can have millions
+//! Use the standard collections outside the core, in its documented API, and for a collection that can have millions
 //! of entries: see the costs in `chunks.rs`. They also search faster among many thousands of keys
 //! that lie on the heap, such as subjects.
 
@@ -19,19 +19,19 @@ mod tests;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 
-pub use map::{Entry, SortedMap};
-pub use set::SortedSet;
+pub(crate) use map::SortedMap;
+pub(crate) use set::SortedSet;
 
 /// Like `slice::sort_by`, but all callers share one copy of the algorithm. It allocates and makes an
 /// indirect call for each comparison, so code that runs for each message uses the standard sorts.
-pub fn sort_by<T>(items: &mut [T], compare: impl Fn(&T, &T) -> Ordering) {
+pub(crate) fn sort_by<T>(items: &mut [T], compare: impl Fn(&T, &T) -> Ordering) {
     for (left, right) in sorting_swaps(items.len(), &|a, b| compare(&items[a], &items[b])) {
         items.swap(left, right);
     }
 }
 
 /// Like `slice::sort_by_key`, with the costs of [`sort_by`].
-pub fn sort_by_key<T, K: Ord>(items: &mut [T], key: impl Fn(&T) -> K) {
+pub(crate) fn sort_by_key<T, K: Ord>(items: &mut [T], key: impl Fn(&T) -> K) {
     sort_by(items, |a, b| key(a).cmp(&key(b)));
 }
 

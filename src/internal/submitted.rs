@@ -10,7 +10,7 @@ use serde::Deserialize;
 use crate::command::{Answer, Command, Destination, Outcome, RequestError, Success};
 use crate::event::{Call, Request};
 use crate::ids::{GroupId, PeerId, RequestId, Sequence};
-use crate::sorted::SortedMap;
+use crate::internal::sorted::SortedMap;
 use crate::subject::Subject;
 use crate::wire::{ApiError, PublishAckResponse};
 

@@ -10,9 +10,10 @@ use self::arrivals::{Arrivals, MARGIN, near_limits};
 use self::tiers::Tiers;
 use crate::common::Common;
 use crate::ids::GroupId;
+use crate::internal::common::Common;
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::limits::Limits;
 use crate::options::{AccountQuota, Quotas};
-use crate::sorted::{SortedMap, SortedSet};
 use crate::wire::{StorageType, StreamConfig};
 
 /// Message bytes, as streams count them.
@@ -26,11 +27,11 @@ pub struct Stored {
 
 /// A handle for an account that has had a stream on the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct AccountNumber(usize);
+pub(crate) struct AccountNumber(usize);
 
 /// The message bytes per account. An account is never removed once it has had a stream here.
 #[derive(Debug, Default)]
-pub struct Usage {
+pub(crate) struct Usage {
     node: u64,
     accounts: Vec<(String, u64)>,
     /// By account, the part of `Limits::account_bytes` that it may not use.
@@ -80,7 +81,7 @@ struct Metered {
 
 impl Usage {
     /// Returns the account's handle for constant-time access, adding the account if it is new.
-    pub fn account(&mut self, name: &str) -> AccountNumber {
+    pub(crate) fn account(&mut self, name: &str) -> AccountNumber {
         let known = self.numbers.get(name).map(|number| number.0);
         AccountNumber(known.unwrap_or_else(|| {
             self.numbers.insert(name.into(), AccountNumber(self.accounts.len()));
@@ -110,7 +111,7 @@ impl Usage {
     }
 
     /// The bytes stored on the node and by one account.
-    pub fn stored(&self, account: AccountNumber) -> Stored {
+    pub(crate) fn stored(&self, account: AccountNumber) -> Stored {
         let withheld = self.withheld.get(&account.0).copied().unwrap_or(0);
         let account = self.accounts.get(account.0).map_or(0, |(_, bytes)| *bytes);
         Stored { node: self.node, account: account.saturating_add(withheld) }
@@ -306,7 +307,7 @@ impl Usage {
     }
 
     /// Records that one of the account's streams changed in size from `before` to `now` bytes.
-    pub fn changed(&mut self, account: AccountNumber, (before, now): (u64, u64)) {
+    pub(crate) fn changed(&mut self, account: AccountNumber, (before, now): (u64, u64)) {
         if before == now {
             return;
         }

@@ -5,7 +5,7 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use crate::sorted::SortedSet;
+use crate::internal::sorted::SortedSet;
 use crate::time::Time;
 use crate::wake::Wake;
 

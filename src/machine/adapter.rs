@@ -15,8 +15,8 @@ use crate::event::{
     CheckpointStep, Event, Query, Request, Routed, SessionCapacity, StateMachineEvent,
 };
 use crate::ids::{ByteCount, GroupId, Index, RequestId};
+use crate::internal::sorted::SortedMap;
 use crate::limits::Limits;
-use crate::sorted::SortedMap;
 
 /// The result of a successful request.
 #[derive(Debug)]

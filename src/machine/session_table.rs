@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::{MachineError, codec};
 use crate::ids::Index;
 use crate::internal::binary::DecodeError;
-use crate::sorted::{SortedMap, SortedSet};
+use crate::internal::sorted::{SortedMap, SortedSet};
 
 /// The beginning of a session's entry.
 pub(super) const PREFIX: &[u8] = b"\xffsession1";

@@ -10,8 +10,8 @@ use crate::event::{Event, StateMachineEvent};
 use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
 use crate::ids::{GroupId, Index};
+use crate::internal::sorted::sort_by_key;
 use crate::raft::{Awaited, AwaitedCommand};
-use crate::sorted::sort_by_key;
 
 impl Node {
     /// Returns the commands of a group that the driver has polled and not completed, oldest first.

@@ -33,9 +33,9 @@ use super::names::META_GROUP;
 use crate::canary::inject_bug;
 use crate::event::{Event, Opened, RecoveryStatus, Request};
 use crate::ids::{GroupId, Index, PeerId, RequestId};
+use crate::internal::sorted::SortedMap;
 use crate::raft::Status;
 use crate::recovery::Incarnation;
-use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 
 /// The longest time between two steps.

@@ -11,8 +11,8 @@ use super::Node;
 use crate::cluster::assignments::StreamKey;
 use crate::config::GroupKind;
 use crate::ids::{GroupId, GroupName, PeerId};
+use crate::internal::sorted::SortedMap;
 use crate::machine::ACCOUNT;
-use crate::sorted::SortedMap;
 use crate::wire::ClientInfo;
 
 /// The name of the meta group.

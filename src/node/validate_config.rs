@@ -5,9 +5,9 @@ use alloc::string::String;
 
 use crate::config::{Config, ConfigError, GroupKind, check_nonzero};
 use crate::ids::{ByteCount, PeerId};
+use crate::internal::sorted::SortedSet;
 use crate::limits::Limits;
 use crate::raft::APPEND_ENTRY_OVERHEAD;
-use crate::sorted::SortedSet;
 use crate::stream;
 
 impl Config {

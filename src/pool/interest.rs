@@ -6,10 +6,10 @@
 use alloc::sync::Arc;
 
 use super::job::Worker;
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::jetstream::Subscriptions;
 use crate::ledger::Part;
 use crate::shard::Shard;
-use crate::sorted::{SortedMap, SortedSet};
 
 #[derive(Debug, Default)]
 pub(super) struct SharedInterest {

@@ -11,7 +11,7 @@ use crate::config::Config;
 use crate::event::{ClientEvent, Event};
 use crate::exchange::{PeerMessage, ToShard};
 use crate::groups::siblings::Siblings;
-use crate::random::Random;
+use crate::internal::random::Random;
 use crate::setup::Setup;
 use crate::shard::Shard;
 use crate::time::Time;

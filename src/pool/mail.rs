@@ -15,8 +15,8 @@ use crate::groups::assigned::to_erase;
 use crate::groups::recovery::Tickets;
 use crate::groups::siblings::{HOME, Recipient, shard_of};
 use crate::ids::RequestId;
+use crate::internal::sorted::SortedMap;
 use crate::shard::{Shard, status};
-use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wake::Wake;
 

@@ -8,8 +8,8 @@ use crate::command::{Command, PageOperation};
 use crate::event::Event;
 use crate::ids::{GroupId, LoadId, StoreId, WriteId};
 use crate::internal::hashed::HashMap;
-use crate::outbox::{Outbox, remove_sorted};
-use crate::sorted::SortedMap;
+use crate::internal::outbox::{Outbox, remove_sorted};
+use crate::internal::sorted::SortedMap;
 
 /// The pending commands of one worker.
 #[derive(Debug, Default)]

@@ -3,8 +3,8 @@
 use super::Pool;
 use crate::groups::costs::Held;
 use crate::groups::{Groups, size_budget};
+use crate::internal::turns::Turns;
 use crate::ledger::Part;
-use crate::time::Time;
 
 /// The part of a `limit` for one of `count` shards. It keeps its `own` bytes, and gets an equal share of
 /// what is not `used`, or gives up an equal share of the excess. The parts add up to the limit.
@@ -16,7 +16,7 @@ const fn part(limit: u64, used: u64, own: u64, count: u64) -> u64 {
 impl Pool {
     /// Tells each shard what the others have taken of the node's limits.
     pub(super) fn share_totals(&mut self) {
-        let (mut stored, mut uncounted, mut batches, mut scrub) = ([0; 2], 0, 0, Time::ZERO);
+        let (mut stored, mut uncounted, mut batches, mut scrub) = ([0; 2], 0, 0, Turns::default());
         for Groups { common, batches: own, .. } in self.groups_mut() {
             own.elsewhere = 0;
             stored = [0, 1].map(|at| stored[at] + common.occupancy.stored[at]);

@@ -30,7 +30,7 @@ impl Raft {
     /// `None` while the record is being loaded from disk, and after the member has halted: its
     /// state machine may have failed on the previous record, leaving its state unknown.
     #[inline(always)]
-    pub fn next_committed(&mut self, context: &mut Context<'_>) -> Option<Committed> {
+    pub(crate) fn next_committed(&mut self, context: &mut Context<'_>) -> Option<Committed> {
         if self.stands_aside() {
             return None;
         }
@@ -54,19 +54,19 @@ impl Raft {
     }
 
     /// Notes that the state machine was given this record and will report when it is done.
-    pub fn handed_out(&mut self, index: Index) {
+    pub(crate) fn handed_out(&mut self, index: Index) {
         self.applies.expect_report(index);
     }
 
     /// Notes that the state machine has processed the records up to `through`, and that its state
     /// contains those up to `applied`. A report beyond the dispatched records is ignored, and
     /// neither index ever decreases.
-    pub fn machine_processed(&mut self, through: Index, applied: Index) {
+    pub(crate) fn machine_processed(&mut self, through: Index, applied: Index) {
         self.applies.report(through, applied);
     }
 
     /// Stops dispatching to the state machine. A member that cannot apply does not lead.
-    pub fn pause_applies(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn pause_applies(&mut self, context: &mut Context<'_>) {
         if self.applies.paused() {
             return;
         }
@@ -84,7 +84,7 @@ impl Raft {
     }
 
     /// Resumes dispatching to the state machine.
-    pub fn resume_applies(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn resume_applies(&mut self, context: &mut Context<'_>) {
         if !self.applies.paused() {
             return;
         }
@@ -96,7 +96,7 @@ impl Raft {
 
     /// Dispatches the newest snapshot again, and no later record until applies are resumed. Returns
     /// false, and changes nothing, if there is no snapshot.
-    pub fn replay_snapshot(&mut self, context: &mut Context<'_>) -> bool {
+    pub(crate) fn replay_snapshot(&mut self, context: &mut Context<'_>) -> bool {
         let Some(index) = self.snapshots.newest().map(|snapshot| snapshot.position.index) else {
             return false;
         };

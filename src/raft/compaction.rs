@@ -9,12 +9,12 @@ use crate::canary::inject_bug;
 use crate::command::{CheckpointUpdate, LogChange, Report, SnapshotRefusal};
 use crate::event::{CheckpointStep, Damage, Damaged};
 use crate::ids::{Index, WriteId};
-use crate::outbox::Outbox;
+use crate::internal::outbox::Outbox;
 use crate::wire::PeerState;
 
 impl Raft {
     /// Whether a snapshot is being built or written. Another one has to wait until it is done.
-    pub const fn snapshotting(&self) -> bool {
+    pub(crate) const fn snapshotting(&self) -> bool {
         self.snapshots.is_busy()
     }
 
@@ -23,7 +23,7 @@ impl Raft {
     ///
     /// # Errors
     /// [`SnapshotRefusal`] gives the reason.
-    pub fn may_snapshot(&self, force: bool) -> Result<Position, SnapshotRefusal> {
+    pub(crate) fn may_snapshot(&self, force: bool) -> Result<Position, SnapshotRefusal> {
         self.may_snapshot_at(self.applies.applied(), force)
     }
 
@@ -58,7 +58,7 @@ impl Raft {
     ///
     /// # Errors
     /// [`SnapshotRefusal`]; the snapshot and the log are unchanged in that case.
-    pub fn take_snapshot(
+    pub(crate) fn take_snapshot(
         &mut self,
         context: &mut Context<'_>,
         index: Index,
@@ -107,7 +107,7 @@ impl Raft {
 
     /// Performs a checkpoint step for the state machine, and responds with `Command::Checkpoint`.
     /// A successful write or finish gets its response only when the data is durable.
-    pub fn checkpoint(&mut self, context: &mut Context<'_>, step: CheckpointStep) {
+    pub(crate) fn checkpoint(&mut self, context: &mut Context<'_>, step: CheckpointStep) {
         let CheckpointStep::Begin { force } = step else {
             let effect = self.snapshots.take_step(lend!(self, context), step);
             return self.perform(context, effect);

@@ -19,8 +19,8 @@ use super::{
 use crate::canary::inject_bug;
 use crate::command::{Report, Role};
 use crate::ids::{Index, PeerId, Term, WriteId};
-use crate::outbox::Outbox;
-use crate::sorted::SortedSet;
+use crate::internal::outbox::Outbox;
+use crate::internal::sorted::SortedSet;
 use crate::subject::Subject;
 use crate::time::{Duration, Time};
 use crate::wire::{VoteRequest, VoteResponse};
@@ -315,7 +315,7 @@ impl Raft {
 
     /// Campaigns now, as if the election timeout had expired, and returns whether it did. A member
     /// does not campaign while it has a live leader, is the leader, or may not lead.
-    pub fn campaign_now(&mut self, context: &mut Context<'_>) -> bool {
+    pub(crate) fn campaign_now(&mut self, context: &mut Context<'_>) -> bool {
         let State::Follower(_) = &self.state else { return false };
         if !self.state.has_lease(context, view!(self)) {
             self.campaign(context, CampaignReason::Requested);
@@ -333,7 +333,7 @@ impl Raft {
     /// Makes this member an observer, or an ordinary member again. An observer follows,
     /// acknowledges and votes, but never campaigns. A leader first transfers leadership, and an
     /// observer declines a transfer to itself. The setting is not persisted.
-    pub fn set_observer(&mut self, context: &mut Context<'_>, observer: bool) {
+    pub(crate) fn set_observer(&mut self, context: &mut Context<'_>, observer: bool) {
         if observer == self.observer {
             return;
         }

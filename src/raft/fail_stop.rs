@@ -15,18 +15,18 @@ use crate::event::Failure;
 impl Raft {
     /// Whether this member has halted and no longer takes part in the group.
     #[doc(alias = "is_halted")]
-    pub const fn stands_aside(&self) -> bool {
+    pub(crate) const fn stands_aside(&self) -> bool {
         matches!(self.state, State::Halted(_))
     }
 
     /// Halts after a failed write to the group's log or store, so that nothing depends on that
     /// write.
-    pub fn handle_failure(&mut self, context: &mut Context<'_>, failure: &Failure) {
+    pub(crate) fn handle_failure(&mut self, context: &mut Context<'_>, failure: &Failure) {
         self.stop(context, format!("a write failed: {failure}"));
     }
 
     /// Halts this member because its state machine cannot continue.
-    pub fn stop(&mut self, context: &mut Context<'_>, why: String) {
+    pub(crate) fn stop(&mut self, context: &mut Context<'_>, why: String) {
         if !matches!(self.state, State::Halted(_)) {
             self.halt(context, why);
         }

@@ -22,7 +22,7 @@ use crate::wire::{EntryKind, Fault, NamedPeer, WireError};
 
 impl Raft {
     /// Whether a message on this subject is a forwarded proposal.
-    pub fn is_forwarded(&self, subject: &Subject) -> bool {
+    pub(crate) fn is_forwarded(&self, subject: &Subject) -> bool {
         *subject == self.subjects.proposals
     }
 
@@ -30,7 +30,7 @@ impl Raft {
     ///
     /// # Errors
     /// A description of why the proposal was dropped.
-    pub fn take_forwarded(
+    pub(crate) fn take_forwarded(
         &mut self,
         context: &Context<'_>,
         from: Option<PeerId>,
@@ -46,7 +46,11 @@ impl Raft {
     ///
     /// # Errors
     /// [`ProposeError::NotLeader`] if no leader is known, or this member is the leader.
-    pub fn forward(&self, context: &mut Context<'_>, payload: Bytes) -> Result<(), ProposeError> {
+    pub(crate) fn forward(
+        &self,
+        context: &mut Context<'_>,
+        payload: Bytes,
+    ) -> Result<(), ProposeError> {
         let leader = self.other_leader()?;
         context.out.push(send_to(leader, self.subjects.proposals.clone(), None, payload));
         Ok(())
@@ -56,7 +60,7 @@ impl Raft {
     ///
     /// # Errors
     /// [`ProposeError::NotLeader`] if no leader is known, or this member is the leader.
-    pub fn forward_removal(
+    pub(crate) fn forward_removal(
         &self,
         context: &mut Context<'_>,
         peer: PeerId,

@@ -7,7 +7,7 @@
 use alloc::string::String;
 use core::fmt;
 
-use super::{AwaitedCommand, Context, Raft, State, view};
+use super::{AwaitedCommand, Raft, State, view};
 use crate::ids::Sequence;
 use crate::time::{Duration, Time};
 
@@ -173,13 +173,8 @@ impl fmt::Display for Span {
 }
 
 impl Raft {
-    /// The health of this member at the context's time.
-    pub fn health(&self, context: &Context<'_>) -> Health {
-        self.health_at(context.now, context.timers.heartbeat * 2)
-    }
-
     /// The health of this member at `now`, tolerating silence of up to `too_long`.
-    pub fn health_at(&self, now: Time, too_long: Duration) -> Health {
+    pub(crate) fn health_at(&self, now: Time, too_long: Duration) -> Health {
         let applying = || self.applies.health(self.log.commit());
         let has_been_removed = || {
             let was_named = self.membership.ever().any(|peer| peer == self.me);

@@ -10,7 +10,7 @@ use crate::wire::{AppendEntry, Fault, PeerState, RaftSnapshot, WireError};
 
 impl Raft {
     /// Whether a leader's snapshot is waiting to become durable. No ack is sent until it is.
-    pub const fn receiving_snapshot(&self) -> bool {
+    pub(crate) const fn receiving_snapshot(&self) -> bool {
         self.snapshots.is_installing()
     }
 
@@ -62,37 +62,37 @@ impl Raft {
 
     /// Declares that the state machine keeps messages in a separate store, and that its snapshots
     /// only count them. Call before [`open`](Self::open).
-    pub const fn keeps_messages_apart(&mut self) {
+    pub(crate) const fn keeps_messages_apart(&mut self) {
         self.barrier.set_separate_store();
     }
 
     /// The record up to which the store must be synced, if the log is waiting for that.
-    pub fn awaits_store(&self) -> Option<Index> {
+    pub(crate) fn awaits_store(&self) -> Option<Index> {
         self.barrier.awaiting_sync().then_some(self.log.commit())
     }
 
     /// Notes that the state machine's store is durable up to `through`.
-    pub fn store_keeps(&mut self, context: &mut Context<'_>, through: Index) {
+    pub(crate) fn store_keeps(&mut self, context: &mut Context<'_>, through: Index) {
         self.barrier.store_synced(through);
         self.resume_after_disk_wait(context);
     }
 
     /// Declares that only the log names the items that the state machine may have to remove. Call
     /// before [`open`](Self::open).
-    pub const fn names_what_may_go(&mut self) {
+    pub(crate) const fn names_what_may_go(&mut self) {
         self.barrier.set_applies_first();
     }
 
     /// The index and data of a leader's snapshot that the state machine must apply before the log
     /// is replaced.
-    pub const fn received(&self) -> Option<(Index, &Bytes)> {
+    pub(crate) const fn received(&self) -> Option<(Index, &Bytes)> {
         let Some(snapshot) = self.snapshots.held() else { return None };
         Some((snapshot.position.index, &snapshot.data))
     }
 
     /// Replaces the log, once the state machine has removed the items that the leader's snapshot
     /// does not name.
-    pub fn let_log_go(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn let_log_go(&mut self, context: &mut Context<'_>) {
         if let (Some(received), State::Follower(_)) = (self.snapshots.take_held(), &self.state) {
             self.replace_log(context, received);
             self.follow_catchup(context);
@@ -112,7 +112,7 @@ impl Raft {
     /// Returns the snapshot that the state machine must restore before it applies more records, or
     /// its next chunk. Each is returned once.
     #[inline(always)]
-    pub fn take_installed(&mut self, context: &mut Context<'_>) -> Option<Installed> {
+    pub(crate) fn take_installed(&mut self, context: &mut Context<'_>) -> Option<Installed> {
         let admits = || !matches!(self.state, State::Halted(_)) && self.applies.admits_snapshot();
         if let Some(snapshot) = self.snapshots.take_scheduled(admits) {
             if let Some(InlineSnapshot { position, data, .. }) = snapshot.inline() {
@@ -125,7 +125,12 @@ impl Raft {
     }
 
     /// Notes that the state machine has consumed the data of snapshot `index` up to byte `through`.
-    pub fn machine_took_part(&mut self, context: &mut Context<'_>, index: Index, through: u64) {
+    pub(crate) fn machine_took_part(
+        &mut self,
+        context: &mut Context<'_>,
+        index: Index,
+        through: u64,
+    ) {
         if self.snapshots.has_delivered(index, through) {
             self.snapshots.load_restore_chunk(lend!(self, context));
         }

@@ -27,9 +27,9 @@ use super::{Context, DropReason, Log, PeerStatus, Position, Raft, State, View, l
 use crate::canary::inject_bug;
 use crate::command::{Command, Destination, Report, Role};
 use crate::ids::{Index, PeerId, Term};
+use crate::internal::outbox::Outbox;
+use crate::internal::sorted::SortedMap;
 use crate::limits::Limits;
-use crate::outbox::Outbox;
-use crate::sorted::SortedMap;
 use crate::subject::{self, Subject};
 use crate::time::{Duration, Time};
 use crate::wake::Wake;
@@ -99,7 +99,7 @@ struct Waiting {
 /// The reason why a proposal was rejected. A rejected proposal has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
-pub enum ProposeError {
+pub(crate) enum ProposeError {
     /// This member is not the leader, or has not yet applied the records that it inherited.
     #[error("this node is not the group's leader")]
     NotLeader,
@@ -269,7 +269,7 @@ impl Raft {
     ///
     /// # Errors
     /// [`ProposeError`]; `encode` is not called in that case.
-    pub fn propose(
+    pub(crate) fn propose(
         &mut self,
         context: &Context<'_>,
         kind: EntryKind,
@@ -289,7 +289,7 @@ impl Raft {
     ///
     /// # Errors
     /// [`ProposeError::NotLeader`]; `encode` is not called in that case.
-    pub fn propose_into_room(
+    pub(crate) fn propose_into_room(
         &mut self,
         context: &Context<'_>,
         (kind, continues): (EntryKind, bool),
@@ -334,7 +334,7 @@ impl Raft {
     ///
     /// # Errors
     /// The [`ProposeError`] that [`propose`](Self::propose) would return.
-    pub fn check_room(&self, context: &Context<'_>, bytes: u64) -> Result<(), ProposeError> {
+    pub(crate) fn check_room(&self, context: &Context<'_>, bytes: u64) -> Result<(), ProposeError> {
         let leader = self.state.leader().filter(|_| self.leads()).ok_or(ProposeError::NotLeader)?;
         let all = leader.waiting_bytes.saturating_add(bytes);
         let full = leader.waiting_bytes > 0 && all > context.limits.proposals_waiting.get();
@@ -347,7 +347,7 @@ impl Raft {
     }
 
     /// Whether [`flush`](Self::flush) would send anything now.
-    pub fn has_to_flush(&self, limits: &Limits) -> bool {
+    pub(crate) fn has_to_flush(&self, limits: &Limits) -> bool {
         let State::Leader(leader) = &self.state else {
             return self.questions.is_due() && !self.stands_aside();
         };
@@ -361,7 +361,7 @@ impl Raft {
     /// Sends queued proposals while the pipeline has capacity, announces the commit index, and begins
     /// a round for waiting reads. The node calls this after handling its events, so that one append
     /// entry carries all their proposals.
-    pub fn flush(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn flush(&mut self, context: &mut Context<'_>) {
         while !self.keeps_proposals
             && self.state.leader().is_some_and(|it| it.may_send(&self.log, context.limits))
             && self.send_waiting(context)

@@ -16,7 +16,12 @@ impl Raft {
     }
 
     /// Handles loaded log records.
-    pub fn handle_loaded(&mut self, context: &mut Context<'_>, load: LoadId, records: &[Bytes]) {
+    pub(crate) fn handle_loaded(
+        &mut self,
+        context: &mut Context<'_>,
+        load: LoadId,
+        records: &[Bytes],
+    ) {
         if matches!(self.state, State::Startup(_)) {
             return self.replay_log(context, load, records);
         }
@@ -46,7 +51,12 @@ impl Raft {
     }
 
     /// Handles loaded data of a snapshot file.
-    pub fn handle_snapshot_loaded(&mut self, context: &mut Context<'_>, load: LoadId, part: Bytes) {
+    pub(crate) fn handle_snapshot_loaded(
+        &mut self,
+        context: &mut Context<'_>,
+        load: LoadId,
+        part: Bytes,
+    ) {
         if let State::Startup(startup) = &mut self.state {
             if startup.awaits(load)
                 && let Some(read) = startup.chunk_loaded(lend!(self, context), &part)
@@ -72,7 +82,7 @@ impl Raft {
 
     /// Handles a failed load, which may mean that acknowledged records are lost. The member repairs
     /// the damage if it can, or else halts and recovers when it is opened again.
-    pub fn handle_load_failed(
+    pub(crate) fn handle_load_failed(
         &mut self,
         context: &mut Context<'_>,
         load: LoadId,

@@ -3,7 +3,7 @@
 use super::Env;
 use crate::command::SnapshotFile;
 use crate::ids::{ByteCount, CheckpointId, Index, LoadId, PeerId};
-use crate::sorted::SortedMap;
+use crate::internal::sorted::SortedMap;
 use crate::wire::SnapshotId;
 
 /// The purpose of a load of log records or snapshot data.

@@ -2,8 +2,8 @@
 
 use super::room::Medium;
 use super::{Follower, Raft};
-use crate::context::Context;
 use crate::ids::Index;
+use crate::internal::context::Context;
 
 /// The memory of one member's log, in bytes.
 #[derive(Clone, Copy, Debug)]

@@ -22,7 +22,7 @@ impl Raft {
     ///
     /// # Errors
     /// [`ChangeError`]; no change is started in that case.
-    pub fn change_members(
+    pub(crate) fn change_members(
         &mut self,
         context: &mut Context<'_>,
         change: Change,
@@ -63,7 +63,7 @@ impl Raft {
     }
 
     /// The outcome of a change that was started.
-    pub fn state_of(&self, change: Change) -> ChangeState {
+    pub(crate) fn state_of(&self, change: Change) -> ChangeState {
         let committed = self.membership.at(self.log.commit());
         let done = match change {
             Change::Add(peer) => committed.contains(&peer),
@@ -82,12 +82,12 @@ impl Raft {
     }
 
     /// The membership according to the log.
-    pub const fn membership(&self) -> &Membership {
+    pub(crate) const fn membership(&self) -> &Membership {
         &self.membership
     }
 
     /// The peer that will be added once it has caught up.
-    pub fn joining(&self) -> Option<PeerId> {
+    pub(crate) fn joining(&self) -> Option<PeerId> {
         Some(self.state.leader()?.joining?.peer)
     }
 
@@ -116,7 +116,7 @@ impl Raft {
     }
 
     /// Abandons the addition of a peer that is no longer wanted.
-    pub fn stop_adding(&mut self) {
+    pub(crate) fn stop_adding(&mut self) {
         if let State::Leader(leader) = &mut self.state
             && let Some(joining) = leader.joining.take()
         {
@@ -189,7 +189,7 @@ impl Raft {
     /// Sets the members currently assigned to the group, given the contents of the disk. If the
     /// disk may have lost data, all of them are probed. They also become the initial members,
     /// unless those are known. Call before [`open`](Self::open).
-    pub fn begin_with(&mut self, members: &[PeerId], disk: &Opened) {
+    pub(crate) fn begin_with(&mut self, members: &[PeerId], disk: &Opened) {
         let known = self.founding != Founding::Unknown;
         let intact = match disk.standing {
             RecoveryStatus::Whole | RecoveryStatus::Rejoining => true,
@@ -239,13 +239,13 @@ impl Raft {
     }
 
     /// The peer that has the log and is waiting for [`admit`](Self::admit), and since when.
-    pub fn held_back(&self) -> Option<(PeerId, Time)> {
+    pub(crate) fn held_back(&self) -> Option<(PeerId, Time)> {
         self.state.leader()?.joining.and_then(|joining| Some((joining.peer, joining.held?)))
     }
 
     /// Reports how much the state machine of the waiting peer is missing. The wait restarts
     /// whenever that amount reaches a new minimum.
-    pub fn hold_on(&mut self, now: Time, missing: u64) {
+    pub(crate) fn hold_on(&mut self, now: Time, missing: u64) {
         if let State::Leader(Leader { joining: Some(joining), .. }) = &mut self.state
             && joining.held.is_some()
             && missing < joining.min_missing
@@ -255,7 +255,7 @@ impl Raft {
     }
 
     /// Adds a waiting peer whose state machine is complete, if it is still caught up and reachable.
-    pub fn admit(&mut self, context: &mut Context<'_>, peer: PeerId) {
+    pub(crate) fn admit(&mut self, context: &mut Context<'_>, peer: PeerId) {
         let State::Leader(leader) = &self.state else { return };
         if leader.may_add(context, view!(self), peer) && leader.reaches(context, peer) {
             self.append_change(context, EntryKind::AddPeer, peer);
@@ -266,7 +266,7 @@ impl Raft {
     /// down once its removal is committed. The node calls this after each step; it is cheap when
     /// nothing changed.
     #[inline(always)]
-    pub fn settle(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn settle(&mut self, context: &mut Context<'_>) {
         if !self.state.is_running() {
             return;
         }

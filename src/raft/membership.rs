@@ -17,13 +17,13 @@ use super::invariants::holds;
 use super::{DropReason, Log, Members};
 use crate::command::Report;
 use crate::ids::{Index, PeerId};
+use crate::internal::sorted::SortedSet;
 use crate::limits::Limits;
-use crate::sorted::SortedSet;
 use crate::wire::{AppendEntry, EntryKind, Fault, NamedPeer, PeerState, VoteRequest, WireError};
 
 /// The member sets of the log's base and of each change in the log. The last one is in effect.
 #[derive(Debug)]
-pub struct Membership {
+pub(crate) struct Membership {
     /// The members before the first record.
     base: Members,
     /// The index of each membership change and the resulting members, ascending.
@@ -43,7 +43,7 @@ pub struct Membership {
 
 /// The outcome of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ChangeState {
+pub(crate) enum ChangeState {
     /// The change may still be committed.
     UnderWay,
     /// The committed membership reflects the change.
@@ -100,13 +100,13 @@ impl Membership {
     }
 
     /// The members in effect: those of the last change, committed or not.
-    pub fn current(&self) -> &Members {
+    pub(crate) fn current(&self) -> &Members {
         self.changes.back().map_or(&self.base, |(_, members)| members)
     }
 
     /// The members as of the record at `index`; the base members for an index before the first
     /// change.
-    pub fn at(&self, index: Index) -> &Members {
+    pub(crate) fn at(&self, index: Index) -> &Members {
         let before = self.changes.iter().rev().find(|(change, _)| *change <= index);
         before.map_or(&self.base, |(_, members)| members)
     }
@@ -123,7 +123,7 @@ impl Membership {
     }
 
     /// The last change, if it is not committed yet.
-    pub fn pending(&self, commit: Index) -> Option<Index> {
+    pub(crate) fn pending(&self, commit: Index) -> Option<Index> {
         self.changes.back().map(|(index, _)| *index).filter(|index| *index > commit)
     }
 
@@ -145,7 +145,7 @@ impl Membership {
     ///
     /// # Errors
     /// [`WireError`] for a malformed peer or peer state, for too many members, or for none.
-    pub fn after(
+    pub(crate) fn after(
         &self,
         entry: &AppendEntry,
         limits: &Limits,

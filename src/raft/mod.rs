@@ -74,11 +74,11 @@ use alloc::sync::Arc;
 use bytes::Bytes;
 
 use crate::command::{Command, Destination, Report, Role};
-use crate::context::Context;
 use crate::ids::{GroupId, GroupName, Index, LoadId, LogSize, PeerId, Term, WriteId};
+use crate::internal::context::Context;
+use crate::internal::outbox::Outbox;
+use crate::internal::random::Random;
 use crate::limits::Limits;
-use crate::outbox::Outbox;
-use crate::random::Random;
 use crate::recovery::Incarnation;
 use crate::subject::{self, Subject};
 use crate::time::Time;
@@ -107,24 +107,25 @@ pub use catchup::follower::{Cancelled, Catchup, Gap};
 pub(crate) use failover::forget_deserted_leader;
 pub use health::{Health, Lacking};
 pub(crate) use leader::APPEND_ENTRY_OVERHEAD;
-pub use leader::ProposeError;
+pub(crate) use leader::ProposeError;
 pub use log::Position;
 pub(crate) use log_memory::LogMemory;
 pub(crate) use mandate::{LogDamage, Mandate, Rescue};
-pub use membership::{Change, ChangeError, ChangeState, Membership};
-pub use quorum::Members;
+pub use membership::{Change, ChangeError};
+pub(crate) use membership::{ChangeState, Membership};
+pub(crate) use quorum::Members;
 pub(crate) use read_index::ReadIndex;
-pub use recovery::Founding;
+pub(crate) use recovery::Founding;
 pub(crate) use recovery::LostState;
-pub use snapshot::Installed;
+pub(crate) use snapshot::Installed;
 pub use status::{PeerStatus, Status};
 
 /// Checks that a snapshot's data can be installed, before it replaces anything.
-pub type SnapshotCheck = fn(&Bytes, &Limits) -> Result<(), WireError>;
+pub(crate) type SnapshotCheck = fn(&Bytes, &Limits) -> Result<(), WireError>;
 
 /// The form in which a group's state machine saves and restores its state.
 #[derive(Clone, Copy, Debug)]
-pub enum StateForm {
+pub(crate) enum StateForm {
     /// In one piece, which the given function validates: the state machine is part of the core.
     Whole(SnapshotCheck),
     /// In chunks, if it is large.
@@ -133,7 +134,7 @@ pub enum StateForm {
 
 /// The Raft state of one member of one group.
 #[derive(Debug)]
-pub struct Raft {
+pub(crate) struct Raft {
     group: GroupId,
     name: GroupName,
     me: PeerId,
@@ -227,7 +228,7 @@ pub(crate) struct Subjects {
 
 /// A record that is durable on a quorum, ready for the state machine to apply.
 #[derive(Clone, Debug)]
-pub struct Committed {
+pub(crate) struct Committed {
     /// Its log index.
     pub index: Index,
     /// Its decoded form.
@@ -293,7 +294,7 @@ impl State {
 impl Raft {
     /// Creates a member that waits for its disk to be opened. `members` are the group's initial
     /// members.
-    pub fn new(
+    pub(crate) fn new(
         group: GroupId,
         name: &GroupName,
         members: &[PeerId],
@@ -348,7 +349,7 @@ impl Raft {
     }
 
     /// Handles a message received on one of the group's subjects.
-    pub fn handle_message(
+    pub(crate) fn handle_message(
         &mut self,
         context: &mut Context<'_>,
         from: Option<PeerId>,
@@ -427,7 +428,7 @@ impl Raft {
     }
 
     /// Handles the completion of all log writes up to `through`, which are now durable.
-    pub fn handle_written(&mut self, context: &mut Context<'_>, through: WriteId) {
+    pub(crate) fn handle_written(&mut self, context: &mut Context<'_>, through: WriteId) {
         if matches!(self.state, State::Halted(_)) {
             // The range may include a write that failed, so nothing may depend on it.
             return;
@@ -450,7 +451,7 @@ impl Raft {
     }
 
     /// Handles the expiry of [`deadline`](Self::deadline).
-    pub fn handle_deadline(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn handle_deadline(&mut self, context: &mut Context<'_>) {
         match &mut self.state {
             _ if self.sleep.is_some() => {}
             State::Follower(_) => self.follower_deadline(context),
@@ -466,7 +467,7 @@ impl Raft {
     }
 
     /// The group's next deadline and its reason.
-    pub fn deadline(&self) -> Option<(Time, Wake)> {
+    pub(crate) fn deadline(&self) -> Option<(Time, Wake)> {
         match &self.state {
             _ if self.is_asleep() => None,
             State::Startup(_) | State::Halted(_) => None,
@@ -481,13 +482,13 @@ impl Raft {
 
     /// Makes this member the preferred first leader: if the group turns out to be new, it campaigns
     /// before the others. Call before [`open`](Self::open).
-    pub const fn prefer(&mut self) {
+    pub(crate) const fn prefer(&mut self) {
         self.preferred = true;
     }
 
     /// Sets whether the state machine is complete enough for this member to lead. A member whose
     /// stream is catching up votes, but does not campaign (nats-server defect 7040).
-    pub fn set_may_lead(&mut self, may_lead: bool) {
+    pub(crate) fn set_may_lead(&mut self, may_lead: bool) {
         if !core::mem::replace(&mut self.may_lead, may_lead) {
             self.campaign_if_alone();
         }
@@ -495,19 +496,19 @@ impl Raft {
 
     /// Whether this member is the leader and has applied everything that earlier leaders committed.
     /// Only then may it accept proposals from clients.
-    pub fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.state.leader().is_some_and(|leader| self.applies.dispatched() >= leader.first_index)
     }
 
     /// The term of this member's leadership, if it leads.
-    pub fn leadership(&self) -> Option<Term> {
+    pub(crate) fn leadership(&self) -> Option<Term> {
         self.leads().then_some(self.terms.current())
     }
 
     /// Advances the commit index to a record that another member knows to be committed. By the Log
     /// Matching Property, a log that contains this record contains all earlier ones, so no leader
     /// is needed to apply up to it.
-    pub fn learn_committed(&mut self, position: Position) {
+    pub(crate) fn learn_committed(&mut self, position: Position) {
         let follows = matches!(self.state, State::Follower(_) | State::Candidate(_));
         if follows && self.log.contains(position) {
             self.log.commit_to(position.index);
@@ -515,7 +516,7 @@ impl Raft {
     }
 
     /// The group's name on the wire.
-    pub const fn name(&self) -> &GroupName {
+    pub(crate) const fn name(&self) -> &GroupName {
         &self.name
     }
 
@@ -525,7 +526,7 @@ impl Raft {
     }
 
     /// The index of the last record in the log.
-    pub fn last_index(&self) -> Index {
+    pub(crate) fn last_index(&self) -> Index {
         self.log.last().index
     }
 
@@ -535,7 +536,7 @@ impl Raft {
     }
 
     /// The current leader, if known.
-    pub fn leader(&self) -> Option<PeerId> {
+    pub(crate) fn leader(&self) -> Option<PeerId> {
         match &self.state {
             State::Follower(follower) => follower.leader,
             State::Leader(_) => Some(self.me),
@@ -544,40 +545,40 @@ impl Raft {
     }
 
     /// The members of the group except this one.
-    pub const fn others(&self) -> &Arc<[PeerId]> {
+    pub(crate) const fn others(&self) -> &Arc<[PeerId]> {
         self.membership.others()
     }
 
     /// The other members, and the peers that a record in the log added or removed. One of them may
     /// hold the only copy of data that a new member is missing.
-    pub const fn others_ever(&self) -> &Arc<[PeerId]> {
+    pub(crate) const fn others_ever(&self) -> &Arc<[PeerId]> {
         self.membership.others_ever()
     }
 
     /// This member.
-    pub const fn me(&self) -> PeerId {
+    pub(crate) const fn me(&self) -> PeerId {
         self.me
     }
 
     /// The members of the group.
-    pub fn members(&self) -> &Members {
+    pub(crate) fn members(&self) -> &Members {
         self.membership.current()
     }
 
     /// The index and term of the last record dispatched to the state machine.
-    pub fn handed(&self) -> Position {
+    pub(crate) fn handed(&self) -> Position {
         let term = self.log.term(self.applies.dispatched()).unwrap_or(self.log.base().term);
         Position { index: self.applies.dispatched(), term }
     }
 
     /// Whether the disk is being read.
-    pub const fn is_opening(&self) -> bool {
+    pub(crate) const fn is_opening(&self) -> bool {
         matches!(self.state, State::Startup(_))
     }
 
     /// Whether a leader is known, no catchup or snapshot is pending, and every record in the log
     /// has been dispatched to the state machine.
-    pub fn is_current(&self) -> bool {
+    pub(crate) fn is_current(&self) -> bool {
         let last = self.last_index();
         let gap = self.state.follower().is_some_and(|follower| follower.is_behind(last));
         let waits = gap || self.snapshots.replaces_state();
@@ -585,24 +586,24 @@ impl Raft {
     }
 
     /// Whether a load was issued by the group, as opposed to its state machine.
-    pub fn owns_load(&self, load: LoadId) -> bool {
+    pub(crate) fn owns_load(&self, load: LoadId) -> bool {
         let startup = matches!(&self.state, State::Startup(startup) if startup.awaits(load));
         let repair = self.recovery.tail().is_some_and(|tail| tail.awaits(load));
         startup || repair || self.loads.get(load).is_some() || self.snapshots.awaits(load)
     }
 
     /// The part of the log that a snapshot would free now.
-    pub fn compactable(&self) -> LogSize {
+    pub(crate) fn compactable(&self) -> LogSize {
         self.log.size_through(self.applies.applied())
     }
 
     /// Bytes of all uncompacted records: an upper limit on what a snapshot would free.
-    pub const fn log_bytes(&self) -> u64 {
+    pub(crate) const fn log_bytes(&self) -> u64 {
         self.log.bytes()
     }
 
     /// Bytes of the last snapshot's data; zero if there is none.
-    pub fn snapshot_bytes(&self) -> u64 {
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
         self.snapshots.bytes()
     }
 
@@ -617,7 +618,7 @@ impl Raft {
     }
 
     /// Records `now` as the last time with a known leader, if there is one.
-    pub fn note_leader(&mut self, now: Time) {
+    pub(crate) fn note_leader(&mut self, now: Time) {
         if self.leader().is_some() {
             self.leader_seen = now;
             if self.expects_successor && !self.state.follower().is_some_and(|it| it.transfer) {

@@ -143,7 +143,7 @@ impl Raft {
     ///
     /// # Errors
     /// [`ProposeError::NotLeader`] if this member is not the leader.
-    pub fn step_down(
+    pub(crate) fn step_down(
         &mut self,
         context: &mut Context<'_>,
         to: Option<PeerId>,
@@ -166,7 +166,7 @@ impl Raft {
 
     /// Whether a peer is reachable and is missing only records in flight. True for the leader
     /// itself, and always false on other members.
-    pub fn keeps_up(&self, context: &Context<'_>, peer: PeerId) -> bool {
+    pub(crate) fn keeps_up(&self, context: &Context<'_>, peer: PeerId) -> bool {
         let State::Leader(leader) = &self.state else { return false };
         let near = context.limits.append_entries_in_flight as u64;
         let caught_up =
@@ -176,7 +176,7 @@ impl Raft {
 
     /// Whether a member blocks the addition of others: it has been silent for the lost-quorum
     /// timeout, and a peer is waiting to join. Always false unless this member is the leader.
-    pub fn keeps_others_out(&self, context: &Context<'_>, peer: PeerId) -> bool {
+    pub(crate) fn keeps_others_out(&self, context: &Context<'_>, peer: PeerId) -> bool {
         let State::Leader(leader) = &self.state else { return false };
         let silent = context.now.since(leader.last_contact(peer)) >= context.timers.lost_quorum;
         let joining = leader.joining.and_then(|joining| leader.peers.get(&joining.peer));
@@ -186,21 +186,21 @@ impl Raft {
 
     /// Whether a peer has the record of the last membership change, and therefore everything that
     /// removed members acknowledged. Always false unless this member is the leader.
-    pub fn has_last_change(&self, peer: PeerId) -> bool {
+    pub(crate) fn has_last_change(&self, peer: PeerId) -> bool {
         let State::Leader(leader) = &self.state else { return false };
         let change = self.membership.last_change();
         peer == self.me || leader.peers.get(&peer).is_some_and(|peer| peer.matched >= change)
     }
 
     /// The index of the last snapshot that this leader sent to a peer. It sent all later records.
-    pub fn snapshot_sent(&self, peer: PeerId) -> Index {
+    pub(crate) fn snapshot_sent(&self, peer: PeerId) -> Index {
         let State::Leader(leader) = &self.state else { return Index::ZERO };
         leader.peers.get(&peer).map_or(Index::ZERO, |progress| progress.snapshot)
     }
 
     /// Returns the peer and the last record that may have reached it only through a snapshot, so
     /// that it may be missing that record's data.
-    pub fn lacked_by(&self, peer: PeerId) -> (PeerId, Index) {
+    pub(crate) fn lacked_by(&self, peer: PeerId) -> (PeerId, Index) {
         (peer, self.log.first().previous().max(self.snapshot_sent(peer)))
     }
 }

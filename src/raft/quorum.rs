@@ -2,8 +2,8 @@
 
 use alloc::vec::Vec;
 
-use crate::common::Common;
 use crate::ids::{Index, PeerId};
+use crate::internal::common::Common;
 use crate::wire::PeerState;
 use crate::wire::control::Unfit;
 
@@ -15,7 +15,7 @@ const INLINE_MEMBERS: usize = 8;
 /// The size may exceed the number of known members: a group that is bootstrapping waits for members
 /// whose names it does not know yet. nats-server also keeps the two separate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Members {
+pub(crate) struct Members {
     /// Sorted, and without duplicates.
     peers: Vec<PeerId>,
     size: usize,
@@ -23,7 +23,7 @@ pub struct Members {
 
 impl Members {
     /// Creates a group of exactly these peers.
-    pub fn new(peers: impl IntoIterator<Item = PeerId>) -> Self {
+    pub(crate) fn new(peers: impl IntoIterator<Item = PeerId>) -> Self {
         let mut peers: Vec<_> = peers.into_iter().collect();
         peers.sort_unstable();
         peers.dedup();
@@ -32,7 +32,7 @@ impl Members {
     }
 
     /// The group that a peer state describes.
-    pub fn from_peer_state(state: &PeerState) -> Self {
+    pub(crate) fn from_peer_state(state: &PeerState) -> Self {
         let Self { peers, .. } = Self::new(state.peers.iter().copied());
         let size = peers.len().max(usize::try_from(state.cluster_size).unwrap_or(usize::MAX));
         Self { peers, size }
@@ -40,7 +40,7 @@ impl Members {
 
     /// Returns the group with `peer` added. A size larger than the known members is kept.
     #[must_use]
-    pub fn with(&self, peer: PeerId) -> Self {
+    pub(crate) fn with(&self, peer: PeerId) -> Self {
         let Self { peers, .. } = Self::new(self.iter().chain([peer]));
         let size = self.size.max(peers.len());
         Self { peers, size }
@@ -48,29 +48,29 @@ impl Members {
 
     /// Returns the group with `peer` removed, if it was a member.
     #[must_use]
-    pub fn without(&self, peer: PeerId) -> Self {
+    pub(crate) fn without(&self, peer: PeerId) -> Self {
         let peers = self.iter().filter(|member| *member != peer).collect();
         let size = self.size - usize::from(self.contains(&peer));
         Self { peers, size }
     }
 
     /// Whether this peer belongs to the group.
-    pub fn contains(&self, peer: &PeerId) -> bool {
+    pub(crate) fn contains(&self, peer: &PeerId) -> bool {
         self.peers.contains(peer)
     }
 
     /// All members, in the order of their ids.
-    pub fn iter(&self) -> impl Iterator<Item = PeerId> + '_ {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = PeerId> + '_ {
         self.peers.iter().copied()
     }
 
     /// The cluster size from which the quorum is computed.
-    pub const fn size(&self) -> usize {
+    pub(crate) const fn size(&self) -> usize {
         self.size
     }
 
     /// The number of members that form a majority.
-    pub const fn quorum(&self) -> usize {
+    pub(crate) const fn quorum(&self) -> usize {
         self.size / 2 + 1
     }
 
@@ -85,7 +85,7 @@ impl Members {
     /// The highest index that a quorum has reached, given each member's match index.
     ///
     /// Sorts the members, and does not allocate for a group of ordinary size.
-    pub fn agreed(&self, matched: impl Fn(PeerId) -> Index) -> Index {
+    pub(crate) fn agreed(&self, matched: impl Fn(PeerId) -> Index) -> Index {
         let mut few = [Index::ZERO; INLINE_MEMBERS];
         let mut many = Vec::new();
         let indexes = match few.get_mut(..self.peers.len()) {

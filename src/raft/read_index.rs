@@ -8,7 +8,7 @@
 
 use super::View;
 use crate::ids::{Index, Term};
-use crate::outbox::Outbox;
+use crate::internal::outbox::Outbox;
 use crate::subject::{self, Subject};
 
 /// The rounds of one member. Their numbers increase across its leaderships.

@@ -8,7 +8,7 @@ use super::sightings::Sightings;
 use super::{Context, Founding, LogDamage, Position, Raft, State, lend, send_to, view};
 use crate::event::{Damage, Damaged, Impairment};
 use crate::ids::{Index, PeerId, Term};
-use crate::outbox::Outbox;
+use crate::internal::outbox::Outbox;
 use crate::recovery::Company;
 use crate::subject::Subject;
 use crate::wire::control::recovery::{Condition, Replica};
@@ -85,18 +85,18 @@ impl Raft {
     /// Whether this node has never been a member, as far as it knows, and is missing only data that
     /// it never had. In an assigned group, any empty disk counts: the meta group may assign a replica
     /// at any time, and reports a lost disk itself.
-    pub fn is_new(&self) -> bool {
+    pub(crate) fn is_new(&self) -> bool {
         self.recovery.is_blank() && !self.was_member()
             || self.recovery.is_of_empty_disk() && (!self.was_member() || self.assigned)
     }
 
     /// Reports damage to data on which no vote or ack depends.
-    pub fn note_damage(&mut self, context: &mut Context<'_>, damaged: Damaged) {
+    pub(crate) fn note_damage(&mut self, context: &mut Context<'_>, damaged: Damaged) {
         context.out.report(self.group, self.recovery.note_damage(damaged));
     }
 
     /// Sets how the group was bootstrapped. Call before [`open`](Self::open).
-    pub const fn set_founding(&mut self, founding: Founding) {
+    pub(crate) const fn set_founding(&mut self, founding: Founding) {
         self.founding = founding;
     }
 
@@ -243,7 +243,7 @@ impl Raft {
     /// The last record whose local effects this disk may have lost; the effects of later records
     /// are on disk. `None` while that is unknown, or while the state machine is still missing
     /// records up to it.
-    pub fn may_have_forgotten(&self) -> Option<Index> {
+    pub(crate) fn may_have_forgotten(&self) -> Option<Index> {
         self.recovery.may_have_forgotten(self.applies.dispatched())
     }
 }

@@ -34,7 +34,7 @@ impl Leader {
 impl Raft {
     /// Whether this log extends past `not_needed`, the position up to which no member needs it.
     /// Also true while the log is unknown, because the disk is being read or could not be read.
-    pub fn may_be_needed(&self, not_needed: Position) -> bool {
+    pub(crate) fn may_be_needed(&self, not_needed: Position) -> bool {
         !self.knows_its_log() || self.log.last().is_after(not_needed)
     }
 
@@ -44,7 +44,7 @@ impl Raft {
 
     /// Asks these servers, one of which may be the leader, whether this replica is still needed.
     /// Like a term probe, the message is a vote request in term 0. No response is required.
-    pub fn ask_whether_needed(&self, context: &mut Context<'_>, servers: &[PeerId]) {
+    pub(crate) fn ask_whether_needed(&self, context: &mut Context<'_>, servers: &[PeerId]) {
         if !self.knows_its_log() {
             return;
         }
@@ -55,7 +55,7 @@ impl Raft {
     }
 
     /// Whether a non-member has reported a replica that extends past `not_needed`.
-    pub fn has_stray_after(&self, not_needed: Position) -> bool {
+    pub(crate) fn has_stray_after(&self, not_needed: Position) -> bool {
         let State::Leader(leader) = &self.state else { return false };
         leader.removed_replica_end.is_after(not_needed)
     }
@@ -63,7 +63,7 @@ impl Raft {
     /// Stops sending to removed members, so that none of their replicas extends past this log. The
     /// member removed last gets one more heartbeat, from which it learns that its removal is
     /// committed.
-    pub fn take_leave(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn take_leave(&mut self, context: &mut Context<'_>) {
         if !matches!(&self.state, State::Leader(leader) if leader.leaving.is_some()) {
             return;
         }

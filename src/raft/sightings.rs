@@ -1,7 +1,7 @@
 //! What a member has seen that its census must look into, and which leaders it does not believe yet.
 
 use crate::ids::PeerId;
-use crate::sorted::SortedSet;
+use crate::internal::sorted::SortedSet;
 use crate::time::Time;
 
 #[derive(Debug, Default)]

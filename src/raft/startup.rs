@@ -162,7 +162,12 @@ impl StateForm {
 
 impl Raft {
     /// Starts from an opened disk. `machine` is the progress of the state machine's own store.
-    pub fn open(&mut self, context: &mut Context<'_>, disk: Opened, machine: Option<StoreMark>) {
+    pub(crate) fn open(
+        &mut self,
+        context: &mut Context<'_>,
+        disk: Opened,
+        machine: Option<StoreMark>,
+    ) {
         let machine = machine.unwrap_or_default();
         let empty = disk.is_blank();
         inject_bug!(context.limits, WipedDiskVotes, empty = false);

@@ -103,7 +103,7 @@ pub struct PeerStatus {
 
 impl Raft {
     /// Returns the status of the group.
-    pub fn status(&self) -> Status {
+    pub(crate) fn status(&self) -> Status {
         let role = match &self.state {
             State::Startup(_) | State::Halted(_) => None,
             State::Follower(_) => Some(self.follower_role()),

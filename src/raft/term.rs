@@ -13,7 +13,7 @@ use super::invariants::holds;
 use crate::command::{Command, LogChange};
 use crate::event::{RecoveryStatus, TermAndVote};
 use crate::ids::{GroupId, PeerId, Term, WriteId};
-use crate::outbox::Outbox;
+use crate::internal::outbox::Outbox;
 
 /// Maximum number of terms by which a peer may be ahead: thirty elections a second for four years.
 /// A larger lead comes from corrupt or forged bytes, or from a peer that accepted such bytes. A

@@ -5,9 +5,9 @@ use bytes::Bytes;
 use super::{Log, Membership, Position, Subjects};
 use crate::ids::{GroupId, GroupName, Index, PeerId, Term};
 use crate::internal::allowances::Allowances;
+use crate::internal::outbox::Outbox;
+use crate::internal::random::Random;
 use crate::limits::{Limits, Timers};
-use crate::outbox::Outbox;
-use crate::random::Random;
 use crate::time::Time;
 use crate::wire::{AppendEntryBuilder, SnapshotId, SnapshotTransfer, TransferMessage, VoteRequest};
 

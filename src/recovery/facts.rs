@@ -4,8 +4,8 @@ use super::Incarnation;
 use super::verdict::View;
 use crate::ids::{Index, PeerId, Term};
 use crate::internal::cluster_facts::ClusterFacts;
+use crate::internal::sorted::SortedMap;
 use crate::limits::Timers;
-use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wire::control::recovery::Replica;
 

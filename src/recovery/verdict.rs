@@ -4,7 +4,7 @@
 
 use super::Incarnation;
 use crate::ids::{Index, PeerId, Term};
-use crate::sorted::{SortedMap, SortedSet};
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::wire::control::recovery::{Condition, Replica};
 
 /// The state of a group's replicas at one time, and what the local server knows besides.

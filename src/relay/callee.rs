@@ -14,8 +14,8 @@ use crate::groups::Groups;
 use crate::groups::group::StateMachine;
 use crate::groups::routing::Taken;
 use crate::ids::{GroupId, GroupName, Index, PeerId, RequestId};
+use crate::internal::sorted::SortedMap;
 use crate::jetstream::Accounts;
-use crate::sorted::SortedMap;
 use crate::time::Time;
 use crate::wire::ApiError;
 

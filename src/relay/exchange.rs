@@ -14,9 +14,9 @@ use crate::command::{ClientCommand, Relayed, RequestError};
 use crate::event::{ClientEvent, ClientMessage, Task};
 use crate::groups::Groups;
 use crate::ids::{GroupId, Term};
+use crate::internal::sorted::SortedMap;
 use crate::jetstream::Accounts;
 use crate::options::ClientOptions;
-use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wire::{AckSubject, ApiError, ClientInfo};
 

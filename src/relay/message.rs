@@ -13,7 +13,7 @@ use crate::event::Task;
 use crate::groups::Groups;
 use crate::groups::control::NO_GROUP;
 use crate::ids::{GroupName, PeerId};
-use crate::outbox::Outbox;
+use crate::internal::outbox::Outbox;
 use crate::subject::Subject;
 
 /// An upper limit on the bytes that the subject and a transport add to a message.

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use super::{Action, Machine, Member, Surroundings};
-use crate::context::Context;
+use crate::internal::context::Context;
 use crate::recovery::alone::{Remains, Step, Store, next_step, skips_corrupt_records};
 use crate::recovery::{Company, Phase};
 

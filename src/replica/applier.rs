@@ -10,8 +10,8 @@ use bytes::Bytes;
 use super::Output;
 use super::requests::Requests;
 use crate::command::Report;
-use crate::context::Context;
 use crate::ids::{GroupId, Index};
+use crate::internal::context::Context;
 use crate::raft::{Installed, Raft};
 use crate::wire::EntryKind;
 

@@ -12,10 +12,11 @@ use super::divergence::Divergence;
 use super::{Action, Member, Surroundings, send};
 use crate::canary::inject_bug;
 use crate::command::Report;
-use crate::context::Context;
 use crate::event::{Damage, Impairment};
 use crate::ids::{Index, PeerId};
 use crate::internal::cluster_facts::ClusterFacts;
+use crate::internal::context::Context;
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::limits::Timers;
 use crate::raft::{LostState, Position};
 use crate::recovery::decide::{
@@ -24,7 +25,6 @@ use crate::recovery::decide::{
 use crate::recovery::facts::Findings;
 use crate::recovery::verdict::{Remedy, Verdict};
 use crate::recovery::{Facts, Incarnation, Phase};
-use crate::sorted::{SortedMap, SortedSet};
 use crate::time::{Duration, Time};
 use crate::wire::control::recovery::{Condition, Poll, Replica, Step};
 

@@ -8,9 +8,9 @@ use alloc::{format, vec};
 
 use super::{Census, Member, Surroundings};
 use crate::command::{Conflict, HistoryEnd, Report};
-use crate::context::Context;
 use crate::event::{Damage, Impairment};
 use crate::ids::{PeerId, Sequence, Term};
+use crate::internal::context::Context;
 use crate::raft::{LostState, Position};
 use crate::recovery::Incarnation;
 use crate::recovery::conflict::{has_served_too, rival_leader};

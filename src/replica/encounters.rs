@@ -6,12 +6,12 @@ use alloc::{format, vec};
 
 use super::{Member, Surroundings};
 use crate::command::{Command, Destination};
-use crate::context::Context;
 use crate::event::{Damage, Impairment};
 use crate::ids::{PeerId, Term};
 use crate::internal::cluster_facts::ClusterFacts;
+use crate::internal::context::Context;
+use crate::internal::outbox::Outbox;
 use crate::limits::{Limits, Timers};
-use crate::outbox::Outbox;
 use crate::raft::{LostState, Position};
 use crate::recovery::Incarnation;
 use crate::recovery::decide::{Encounter, meet};

@@ -8,8 +8,8 @@ use alloc::vec;
 use super::divergence::Divergence;
 use super::{Member, Surroundings};
 use crate::command::{LogChange, Report};
-use crate::context::Context;
 use crate::event::{Damage, Impairment, Loss, Opened, RecoveryStatus, TermAndVote};
+use crate::internal::context::Context;
 use crate::recovery::halt::Attempts;
 use crate::recovery::{Incarnation, Policy};
 

@@ -7,8 +7,8 @@ use alloc::collections::VecDeque;
 use bytes::Bytes;
 
 use super::{Output, Refusal};
-use crate::context::Context;
 use crate::ids::{Index, RequestId, Term};
+use crate::internal::context::Context;
 use crate::raft::{Change, ChangeError, ChangeState, ProposeError, Raft, ReadIndex};
 use crate::wire::EntryKind;
 

@@ -12,11 +12,11 @@ use super::{
 };
 use crate::command::{Command, Report};
 use crate::config::{ConfigError, check_nonzero};
-use crate::context::{Context, Host};
 use crate::event::{Opened, StoreMark};
 use crate::ids::{GroupId, Index, PeerId};
+use crate::internal::context::{Context, Host};
+use crate::internal::random::Random;
 use crate::raft::{Change, Health, Raft, StateForm, Status};
-use crate::random::Random;
 use crate::recovery::halt::Cause;
 use crate::recovery::{Incarnation, Policy};
 use crate::subject::Subject;

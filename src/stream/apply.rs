@@ -33,9 +33,9 @@ use super::{Notice, Phase, Stream, check_assigned};
 use crate::canary::inject_bug;
 use crate::command::{Answer, Place, Report, StoreChange};
 use crate::config::ConfigError;
-use crate::context::Context;
 use crate::event::Damage;
 use crate::ids::{Index, Sequence};
+use crate::internal::context::Context;
 use crate::internal::work::Exhausted;
 use crate::subject_transform::TooLong;
 use crate::wire::{

@@ -21,7 +21,7 @@ use super::window::Window;
 use crate::command::StoreChange;
 use crate::event::StoreMark;
 use crate::ids::{GroupId, Index, Sequence, StoreId, Term};
-use crate::outbox::Outbox;
+use crate::internal::outbox::Outbox;
 use crate::subject::Subject;
 use crate::wire::{
     ApiError, CatchupState, ConfigureStream, StreamConfig, StreamMessageView, Summarized,

@@ -22,7 +22,7 @@ const MIN_IDS: usize = 1024;
 
 /// The ids of one stream.
 #[derive(Debug)]
-pub struct Dedupe {
+pub(crate) struct Dedupe {
     /// Makes the places in the table unpredictable.
     key: u64,
     window: i64,
@@ -49,7 +49,7 @@ pub(super) fn hash(id: &[u8]) -> u128 {
 
 /// The status of a known id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Seen {
+pub(crate) enum Seen {
     /// It was stored at this sequence.
     Stored(Sequence),
     /// It is proposed and not yet applied.
@@ -59,7 +59,7 @@ pub enum Seen {
 impl Dedupe {
     /// Keeps up to `max` ids for `window` nanoseconds. A window of zero means nats-server's default
     /// of two minutes, and a negative one disables deduplication.
-    pub fn new(key: u64, window: i64, max: usize) -> Self {
+    pub(crate) fn new(key: u64, window: i64, max: usize) -> Self {
         Self {
             key,
             window: or_default(window),
@@ -74,22 +74,17 @@ impl Dedupe {
     }
 
     /// Changes the window, in nanoseconds. Ids that have already expired are not restored.
-    pub const fn set_window(&mut self, window: i64) {
+    pub(crate) const fn set_window(&mut self, window: i64) {
         self.window = or_default(window);
     }
 
-    /// The number of known ids.
-    pub fn len(&self) -> usize {
-        self.places.len()
-    }
-
     /// Whether no id is known.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.places.is_empty()
     }
 
     /// Looks up an id.
-    pub fn find(&mut self, id: &[u8], now: i64) -> Option<Seen> {
+    pub(crate) fn find(&mut self, id: &[u8], now: i64) -> Option<Seen> {
         self.expire(now);
         let hash = hash(id);
         let known = self.ids.get(self.position(hash)?)?;
@@ -102,12 +97,12 @@ impl Dedupe {
     }
 
     /// Records an id as in flight.
-    pub fn propose(&mut self, id: &[u8], now: i64) {
+    pub(crate) fn propose(&mut self, id: &[u8], now: i64) {
         self.insert(Id { hash: hash(id), sequence: Sequence::ZERO, timestamp: now });
     }
 
     /// Records that a message with this id was stored.
-    pub fn store(&mut self, id: &[u8], sequence: Sequence, timestamp: i64) {
+    pub(crate) fn store(&mut self, id: &[u8], sequence: Sequence, timestamp: i64) {
         let hash = hash(id);
         let stored = Id { hash, sequence, timestamp };
         let known = self.position(hash).and_then(|position| self.ids.get_mut(position));
@@ -124,7 +119,7 @@ impl Dedupe {
     }
 
     /// Forgets an id that was proposed, as its message was not stored.
-    pub fn withdraw(&mut self, id: &[u8]) {
+    pub(crate) fn withdraw(&mut self, id: &[u8]) {
         let hash = hash(id);
         let Some(position) = self.position(hash) else { return };
         if let Some(known) = self.ids.get_mut(position).filter(|id| id.sequence == Sequence::ZERO) {
@@ -135,15 +130,8 @@ impl Dedupe {
         }
     }
 
-    /// Forgets all ids.
-    pub fn clear(&mut self) {
-        self.ids.clear();
-        self.places.clear();
-        self.in_flight = 0;
-    }
-
     /// Forgets the ids that were proposed and not applied.
-    pub fn drop_in_flight(&mut self) {
+    pub(crate) fn drop_in_flight(&mut self) {
         for position in (0..self.ids.len()).rev() {
             if self.in_flight == 0 {
                 break;
@@ -160,7 +148,7 @@ impl Dedupe {
     }
 
     /// Forgets the ids that are past the window.
-    pub fn expire(&mut self, now: i64) {
+    pub(crate) fn expire(&mut self, now: i64) {
         while let Some(id) = self.ids.front()
             && now.saturating_sub(id.timestamp) >= self.window
         {
@@ -335,7 +323,7 @@ mod tests {
         for (number, id) in [b"a", b"b", b"c"].iter().enumerate() {
             dedupe.store(*id, Sequence::new(number as u64 + 1), 0);
         }
-        assert_eq!((dedupe.find(b"a", 0), dedupe.len()), (None, 2));
+        assert_eq!((dedupe.find(b"a", 0), dedupe.places.len()), (None, 2));
         let mut none = Dedupe::new(3, -1, 2);
         none.store(b"a", Sequence::new(1), 0);
         assert_eq!(none.find(b"a", 0), None);
@@ -351,7 +339,7 @@ mod tests {
         }
         let before = dedupe.places.capacity();
         dedupe.expire(120 * SECOND);
-        assert_eq!(dedupe.len(), 100);
+        assert_eq!(dedupe.places.len(), 100);
         assert!(dedupe.places.capacity() < before / 2, "{}", dedupe.places.capacity());
         for number in 4901..=5000 {
             let stored = Some(Seen::Stored(Sequence::new(number)));
@@ -376,10 +364,10 @@ mod tests {
                 let sequence = Sequence::new(number as u64 + 1);
                 dedupe.store(text.as_bytes(), sequence, now);
                 model.insert(id, (sequence, now));
-                prop_assert_eq!(dedupe.len(), model.len());
+                prop_assert_eq!(dedupe.places.len(), model.len());
             }
             let known: Vec<_> = model.keys().collect();
-            prop_assert_eq!(dedupe.len(), known.len());
+            prop_assert_eq!(dedupe.places.len(), known.len());
         }
     }
 }

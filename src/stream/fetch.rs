@@ -12,10 +12,10 @@ use super::contents::Contents;
 use super::index::StreamIndex;
 use super::read::decode;
 use crate::command::Message;
-use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{GroupId, LoadId, Sequence};
-use crate::sorted::SortedMap;
+use crate::internal::context::Context;
+use crate::internal::sorted::SortedMap;
 use crate::wire::ApiError;
 
 /// Maximum bytes of unwanted messages that a range includes to reach the next wanted one.

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use super::Stream;
 use crate::ids::{PeerId, Sequence};
-use crate::sorted::sort_by_key;
+use crate::internal::sorted::sort_by_key;
 use crate::time::Time;
 use crate::wire::{GoTime, StreamConfig, StreamInfoState};
 

@@ -27,9 +27,9 @@
 //!   applies the storage limit to fetched messages. `window` carries the message ids over a restart.
 //! * Helpers: `costs`, `duration`, `fetch`, `read`, `state` and `invariants`.
 
-pub mod catchup;
-pub mod dedupe;
-pub mod index;
+pub(crate) mod catchup;
+pub(crate) mod dedupe;
+pub(crate) mod index;
 
 mod apply;
 mod changes;
@@ -79,12 +79,12 @@ use bytes::Bytes;
 
 use crate::canary::inject_bug;
 use crate::config::ConfigError;
-use crate::context::Context;
 use crate::event::{Damage, LostMessages, StoredMessage};
 use crate::ids::{GroupId, GroupName, Index, LoadId, PeerId, Sequence, StoreId, Term};
-use crate::outbox::Outbox;
+use crate::internal::context::Context;
+use crate::internal::outbox::Outbox;
+use crate::internal::sorted::SortedSet;
 use crate::raft::Position;
-use crate::sorted::SortedSet;
 use crate::subject::Subject;
 use crate::subject_transform::Transform;
 use crate::time::{Time, WallClock};
@@ -122,8 +122,8 @@ pub(crate) use publish::previews::Preview;
 pub(crate) use publish::{Publisher, Replaced, without_api_level, without_source};
 pub(crate) use reconfigure::check_described;
 pub(crate) use repair::fetch::Donor;
-pub use scrub::{Compared, Difference};
-pub use state::{Snapshot, decode_snapshot, ids_in_snapshot};
+pub(crate) use scrub::Compared;
+pub use state::{decode_snapshot, ids_in_snapshot};
 
 /// One replica of a stream.
 #[derive(Debug)]

@@ -21,8 +21,8 @@ use super::{RESTORE_POSITIONS, Stream};
 use crate::command::StoreChange;
 use crate::event::StoreMark;
 use crate::ids::{PeerId, Sequence};
-use crate::outbox::Outbox;
-use crate::sorted::{SortedMap, SortedSet};
+use crate::internal::outbox::Outbox;
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::time::Time;
 use crate::wire::{
     ApiError, SourceConsumer, SourceState, SourceStates, StreamConfig, StreamInfo, StreamSource,

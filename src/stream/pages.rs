@@ -6,10 +6,10 @@ use alloc::vec::Vec;
 use super::Stream;
 use super::contents::Contents;
 use crate::command::{Command, PageOperation};
-use crate::context::Context;
 use crate::ids::LoadId;
+use crate::internal::context::Context;
+use crate::internal::outbox::Outbox;
 use crate::internal::work::Exhausted;
-use crate::outbox::Outbox;
 use crate::wire::{AppendEntry, EntryKind, Op, StorageType, StreamMessageView};
 
 /// The entries of a waiting record whose pages are read together.

@@ -9,8 +9,8 @@ use super::publish::replies::Replies;
 use super::publish::{Proposal, Publisher, header, header_edit, refused};
 use super::retention::limits::allows_rollups;
 use crate::command::Answer;
-use crate::context::Context;
 use crate::ids::{RequestId, Sequence};
+use crate::internal::context::Context;
 use crate::internal::stored_header::without_status;
 use crate::wire::{ApiError, ApiResponse, ResponseType};
 

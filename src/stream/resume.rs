@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use super::Stream;
 use super::changes::Changes;
-use crate::context::Context;
 use crate::ids::{Index, Sequence};
+use crate::internal::context::Context;
 use crate::internal::work::{Allowance, Scheduler};
 use crate::time::Time;
 use crate::wire::AppendEntry;

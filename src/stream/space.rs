@@ -7,8 +7,8 @@ use thiserror::Error;
 
 use super::contents::Contents;
 use super::{Phase, Stream};
-use crate::context::Context;
 use crate::internal::allowances::Share;
+use crate::internal::context::Context;
 use crate::limits::Limits;
 use crate::time::Duration;
 use crate::wire::StorageType;

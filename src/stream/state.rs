@@ -10,8 +10,8 @@ use super::Stream;
 use super::contents::Contents;
 use super::index::{Deleted, StreamIndex};
 use super::reconfigure::longest_json;
-use crate::context::Context;
 use crate::ids::{ByteCount, Sequence};
+use crate::internal::context::Context;
 use crate::limits::Limits;
 use crate::wire::{
     ConfigureStream, DeleteBlocks, DeleteBlocksBuilder, Fault, GoTime, LegacyStreamState,

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use crate::command::{Command, StoreChange};
 use crate::event::StoreMark;
 use crate::ids::{ByteCount, GroupId, LoadId, Sequence, StoreId};
-use crate::outbox::Outbox;
+use crate::internal::outbox::Outbox;
 
 /// The pending changes of one store.
 #[derive(Debug)]

@@ -8,18 +8,18 @@ use super::OpenBatches;
 use super::contents::Contents;
 use super::publish::header::Fields;
 use super::turn::{Peers, Turn};
-use crate::budget::Budget;
 use crate::command::Command;
-use crate::common::Common;
-use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{GroupId, LoadId, PeerId, Sequence};
+use crate::internal::budget::Budget;
+use crate::internal::common::Common;
+use crate::internal::context::Context;
+use crate::internal::outbox::Outbox;
+use crate::internal::random::Random;
+use crate::internal::usage::Stored;
 use crate::limits::{Limits, Timers};
-use crate::outbox::Outbox;
-use crate::random::Random;
 use crate::subject::Subject;
 use crate::time::Time;
-use crate::usage::Stored;
 use crate::wire::{StreamConfig, StreamMessageView};
 
 pub(super) fn config() -> StreamConfig {

@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::contents::Contents;
 use crate::command::{Command, Destination, Report};
-use crate::context::Context;
 use crate::ids::PeerId;
+use crate::internal::context::Context;
 use crate::subject::{self, Subject};
 use crate::wire::SyncRequest;
 

@@ -17,7 +17,7 @@ use alloc::vec::Vec;
 
 use thiserror::Error;
 
-use crate::random::Random;
+use crate::internal::random::Random;
 use crate::subject;
 use parse::Function;
 

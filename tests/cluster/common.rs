@@ -4,7 +4,7 @@ use jetwake::command::Answer;
 use jetwake::event::Request;
 use jetwake::ids::{GroupId, PeerId};
 
-use jetwake::raft::Status;
+use jetwake::status::Status;
 use jetwake::time::Duration;
 use jetwake_sim::numbers::Member;
 use jetwake_sim::workload::quick_timers;

@@ -5,7 +5,7 @@
 use jetwake::config::{GroupKind, MetaConfig};
 use jetwake::event::RecoveryStatus;
 use jetwake::ids::{ByteCount, GroupId, Index};
-use jetwake::raft::Status;
+use jetwake::status::Status;
 use jetwake_sim::administration::AdministrationPlan;
 use jetwake_sim::disk::Rot;
 use jetwake_sim::process::{ChangeDoom, RareChange};

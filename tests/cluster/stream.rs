@@ -5,7 +5,7 @@ use jetwake::command::Answer;
 use jetwake::config::GroupKind;
 use jetwake::event::Request;
 use jetwake::ids::{ByteCount, GroupId, Sequence};
-use jetwake::raft::{Health, Lacking};
+use jetwake::status::{Health, Lacking};
 use jetwake::wire::StreamConfig;
 use jetwake_sim::client::{Told, told};
 use jetwake_sim::process::Doom;

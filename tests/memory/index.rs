@@ -2,8 +2,8 @@
 
 use allocation_counter::measure;
 use jetwake::ids::Sequence;
-use jetwake::random::Random;
-use jetwake::stream::index::StreamIndex;
+use jetwake::internals::Random;
+use jetwake::internals::stream::StreamIndex;
 
 /// The bytes that an index has allocated at most, for each of `count` calls of `step`.
 fn bytes_each(what: &str, count: u64, mut step: impl FnMut(&mut StreamIndex, u64)) -> f64 {

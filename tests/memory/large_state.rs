@@ -11,7 +11,7 @@ use jetwake::command::{CheckpointUpdate, Command, LogChange, SnapshotFile};
 use jetwake::config::GroupKind;
 use jetwake::event::{CheckpointStep, Event, Request, StateMachineEvent};
 use jetwake::ids::{CheckpointId, GroupId, Index};
-use jetwake::raft::Status;
+use jetwake::status::Status;
 use jetwake::time::Duration;
 
 use crate::cluster::{Cluster, Hooks};

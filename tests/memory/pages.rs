@@ -5,7 +5,7 @@ use jetwake::command::{Command, StoreChange};
 use jetwake::config::{GroupKind, MetaConfig};
 use jetwake::event::{Event, Request};
 use jetwake::ids::GroupId;
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use jetwake::time::Duration;
 use serde_json::{Value, json};
 

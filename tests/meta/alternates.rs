@@ -1,7 +1,6 @@
 //! Alternates: other streams that a client may read from.
 
-use jetwake::cluster::alternates::stream_alternates;
-use jetwake::cluster::assignments::Assignments;
+use jetwake::internals::cluster::{Assignments, stream_alternates};
 use jetwake::wire::{
     ClientInfo, RaftGroup, StorageType, StreamAssignment, StreamSource, Unsupported,
 };

@@ -3,8 +3,8 @@
 use bytes::{Bytes, BytesMut};
 use jetwake::event::{ClientEvent, ClientMessage};
 use jetwake::ids::{ByteCount, Sequence};
+use jetwake::internals::Random;
 use jetwake::limits::Limits;
-use jetwake::random::Random;
 use jetwake::time::Duration;
 use jetwake::wire::{
     BackupEntry, BackupReader, BackupWriter, ConsumerConfig, ConsumerState, StreamInfoState,

@@ -1,13 +1,12 @@
 //! The outcome of a request for a consumer.
 
-use jetwake::cluster::assignments::Assignments;
-use jetwake::cluster::consumer_group::wanted_peers;
-use jetwake::cluster::inflight::{Foresight, Inflight};
-use jetwake::cluster::servers::{Resources, Server, Servers};
 use jetwake::ids::PeerId;
+use jetwake::internals::Random;
+use jetwake::internals::cluster::{
+    Assignments, Foresight, Inflight, Resources, Server, Servers, wanted_peers,
+};
 use jetwake::internals::consumer_check::ConsumerBounds;
 use jetwake::internals::consumer_request::{Action, ConsumerRequest, Grounds, decide};
-use jetwake::random::Random;
 use jetwake::wire::{
     AckPolicy, ApiError, ConsumerAssignment, ConsumerConfig, DeliverPolicy, GoTime, PriorityPolicy,
     RaftGroup, RetentionPolicy, StreamAssignment, StreamConfig, StreamConsumerLimits,

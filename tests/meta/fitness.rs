@@ -1,7 +1,7 @@
 //! An unfit server hands over its groups and gets no new ones, unless no other is fitter.
 
 use jetwake::event::{Damage, Event, Failure, Request};
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use jetwake::status::Unfit;
 use jetwake::time::Duration;
 use serde_json::json;

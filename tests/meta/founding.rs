@@ -1,10 +1,10 @@
 //! The start of assigned groups: a server that knows that a group is new to its disk does not wait
 //! for the others.
 
-use jetwake::cluster::meta::Meta;
 use jetwake::config::MetaConfig;
 use jetwake::event::Request;
 use jetwake::ids::{Index, PeerId};
+use jetwake::internals::cluster::Meta;
 use jetwake::limits::Limits;
 use jetwake::time::{Duration, Time};
 use jetwake::wire::{

@@ -2,8 +2,8 @@
 
 use jetwake::Event;
 use jetwake::ids::ByteCount;
+use jetwake::internals::health::Checkup;
 use jetwake::ledger::Part;
-use jetwake::node::health::Checkup;
 use jetwake::status::MemoryUse;
 use jetwake::time::Duration;
 use serde_json::{Value, json};

@@ -1,11 +1,11 @@
 //! Which member of a stream answers an info request that is sent to all.
 
 use bytes::Bytes;
-use jetwake::cluster::info_request::info_subject;
 use jetwake::command::{Answer, Command, Destination};
 use jetwake::config::GroupKind;
 use jetwake::event::Event;
 use jetwake::ids::GroupId;
+use jetwake::internals::cluster::info_subject;
 use jetwake::limits::Limits;
 use jetwake::subject::{self, Subject};
 use jetwake::time::{Duration, Time};

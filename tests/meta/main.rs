@@ -56,8 +56,8 @@ mod transports;
 mod upstream;
 
 use bytes::Bytes;
-use jetwake::cluster::assignments::StreamKey;
 use jetwake::ids::PeerId;
+use jetwake::internals::cluster::StreamKey;
 use jetwake::limits::Limits;
 use jetwake::wire::{
     ConsumerAssignment, ConsumerConfig, MetaOp, RaftGroup, StorageType, StreamAssignment,

@@ -3,12 +3,12 @@
 
 use allocation_counter::measure;
 use bytes::Bytes;
-use jetwake::cluster::meta::Meta;
 use jetwake::config::{GroupKind, MetaConfig};
 use jetwake::event::ClientEvent;
 use jetwake::ids::{Index, PeerId};
+use jetwake::internals::Random;
+use jetwake::internals::cluster::Meta;
 use jetwake::limits::{Limits, Timers};
-use jetwake::random::Random;
 use jetwake::time::{Duration, Time};
 use jetwake::wire::{ConsumerAssignment, ConsumerChange, RaftGroup, StorageType, StreamAssignment};
 use jetwake::{Event, Request};

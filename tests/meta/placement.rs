@@ -1,11 +1,11 @@
 //! The placement of replicas.
 
-use jetwake::cluster::assignments::Assignments;
-use jetwake::cluster::consumer_group::{create_group_for_consumer, replicas};
-use jetwake::cluster::placement::{Field, NoPlace, Wanted, preferred, select_peers};
-use jetwake::cluster::servers::{Resources, Server, Servers};
 use jetwake::ids::{ByteCount, PeerId};
-use jetwake::random::Random;
+use jetwake::internals::Random;
+use jetwake::internals::cluster::{
+    Assignments, Field, NoPlace, Resources, Server, Servers, Wanted, create_group_for_consumer,
+    preferred, replicas, select_peers,
+};
 use jetwake::wire::{
     ConsumerConfig, Placement, RetentionPolicy, StorageType, StreamAssignment, StreamConfig,
 };

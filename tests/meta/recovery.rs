@@ -1,9 +1,8 @@
 //! The changes that a restart collects from the log before any group starts.
 
 use bytes::Bytes;
-use jetwake::cluster::assignments::{Assignments, Change, StreamKey};
-use jetwake::cluster::recovery::Recovery;
 use jetwake::ids::PeerId;
+use jetwake::internals::cluster::{Assignments, Change, Recovery, StreamKey};
 use jetwake::wire::{
     ConsumerAssignment, ConsumerChange, MetaOp, MetaSnapshot, RaftGroup, StorageType,
     StreamAssignment, StreamChange,

@@ -1,9 +1,9 @@
 //! Streams that were removed while a server was away: whatever happens to it when it comes back, nothing of them
 //! stays on its disk.
 
-use jetwake::cluster::meta::Meta;
 use jetwake::config::MetaConfig;
 use jetwake::ids::{Index, PeerId};
+use jetwake::internals::cluster::Meta;
 use jetwake::limits::Limits;
 use jetwake::time::{Duration, Time};
 use jetwake::wire::{StorageType, StreamAssignment};

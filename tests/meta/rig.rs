@@ -7,11 +7,11 @@ mod steps;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use jetwake::cluster::servers::{Resources, Server};
 use jetwake::command::{Answer, ClientCommand, Command, PageOperation, Report, Role, StoreChange};
 use jetwake::config::{GroupKind, MetaConfig};
 use jetwake::event::{ConsumerAction, Damage, Event, Failure, LostMessages, Request};
 use jetwake::ids::{ByteCount, GroupId, GroupName, RequestId};
+use jetwake::internals::cluster::{Resources, Server};
 use jetwake::limits::Limits;
 use jetwake::memory::{Log, MemoryDisk};
 use jetwake::time::{Duration, Time};

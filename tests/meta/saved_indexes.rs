@@ -6,7 +6,7 @@ use jetwake::command::{Answer, PageOperation};
 use jetwake::config::GroupKind;
 use jetwake::event::Request;
 use jetwake::ids::Sequence;
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use jetwake::time::{Duration, Time};
 use jetwake::{Command, Event, GroupId};
 use jetwake_disk::simulation::SimulatedDisk;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jetwake::event::{ConsumerAction, Request};
 use jetwake::ids::{RequestId, Sequence};
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use jetwake::time::Duration;
 use jetwake::wire::GoTime;
 

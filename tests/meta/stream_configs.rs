@@ -1,7 +1,7 @@
 //! The validation of stream configurations: defaults, and refusals with nats-server's texts.
 
 use jetwake::api::check_stream as check;
-use jetwake::cluster::levels::note_stream_level;
+use jetwake::internals::cluster::note_stream_level;
 use jetwake::wire::{
     ApiError, DiscardPolicy, PersistMode, Placement, StorageType, StreamConfig, StreamSource,
 };

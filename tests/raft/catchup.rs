@@ -2,7 +2,7 @@
 
 use jetwake::ids::{ByteCount, GroupId, Index, PeerId, Sequence, Term};
 use jetwake::limits::Limits;
-use jetwake::raft::{Cancelled, Catchup, Gap};
+use jetwake::status::{Cancelled, Catchup, Gap};
 use jetwake::subject::{self, Subject};
 use jetwake::wire::{AppendEntry, AppendResponse, EntryKind, SnapshotRequest, StreamState};
 use jetwake_sim::lone::{Append, Lone, Message, Sent};

@@ -6,9 +6,9 @@ use jetwake::command::{CheckpointUpdate, Command, LogChange, Report, Role, Snaps
 use jetwake::config::GroupKind;
 use jetwake::event::{CheckpointStep, Event, Opened, Request, StateMachineEvent};
 use jetwake::ids::{ByteCount, GroupId, Index, PeerId};
+use jetwake::internals::stream::sync_subject;
 use jetwake::node::Node;
-use jetwake::raft::Health;
-use jetwake::stream::sync_subject;
+use jetwake::status::Health;
 use jetwake::subject::Subject;
 use jetwake::time::{Duration, Time};
 use jetwake::wire::{EntryKind, PeerState};

@@ -2,7 +2,7 @@
 
 use jetwake::command::Report;
 use jetwake::ids::{ByteCount, GroupName, PeerId};
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use jetwake::replica::{Config, Input, MemoryStorage, Refusal, Replica};
 use jetwake::status::Health;
 use jetwake::time::{Duration, Time};

@@ -6,7 +6,7 @@ use jetwake::command::{Answer, Command, Role};
 use jetwake::config::GroupKind;
 use jetwake::event::{Damage, Event, Failure, Request, Routed};
 use jetwake::ids::{GroupId, Term};
-use jetwake::raft::{Health, Status};
+use jetwake::status::{Health, Status};
 use jetwake::time::{Duration, Time};
 
 use crate::cluster::{self, Hooks};

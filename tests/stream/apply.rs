@@ -3,7 +3,7 @@
 use jetwake::command::{Command, StoreChange};
 use jetwake::event::StoreMark;
 use jetwake::ids::{ByteCount, RequestId, Sequence};
-use jetwake::stream::Notice;
+use jetwake::internals::stream::Notice;
 use jetwake::time::Duration;
 use jetwake::wire::{
     DeleteRange, EntryKind, GoTime, PurgeRequest, StorageType, StreamConfig, StreamPurge,

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jetwake::ids::{ByteCount, Index, PeerId, RequestId, Sequence, Term};
-use jetwake::random::Random;
-use jetwake::stream::Notice;
+use jetwake::internals::Random;
+use jetwake::internals::stream::Notice;
 use jetwake::subject::Kind;
 use jetwake::time::Duration;
 use jetwake::wire::{DeleteRange, StreamConfig, StreamMessageView, SyncRequest};

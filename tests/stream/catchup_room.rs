@@ -4,9 +4,9 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use jetwake::budget::{Budget, Charge};
 use jetwake::event::{Damage, Failure};
 use jetwake::ids::{ByteCount, PeerId, Sequence};
+use jetwake::internals::{Budget, Charge};
 use jetwake::wire::{DeleteRange, StreamMessage, StreamMessageView, SyncRequest};
 
 use crate::catchup::{behind, message, plain, request_of, stored};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use jetwake::ids::{PeerId, Sequence};
+use jetwake::internals::stream::Notice;
 use jetwake::node::Wake;
-use jetwake::stream::Notice;
 use jetwake::subject;
 use jetwake::time::Duration;
 use jetwake::wire::{Comparison, ComparisonMessage, StreamConfig, StreamMessageView};

@@ -26,7 +26,7 @@
 
 use bytes::Bytes;
 use jetwake::ids::{Index, PeerId, Sequence};
-use jetwake::stream::Notice;
+use jetwake::internals::stream::Notice;
 use jetwake::subject::{Kind, Subject};
 use jetwake::wire::{DeleteRange, Op, StreamConfig, StreamMessageView, SyncRequest};
 

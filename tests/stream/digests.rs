@@ -2,9 +2,9 @@
 
 use bytes::{Bytes, BytesMut};
 use jetwake::ids::{ByteCount, PeerId, RequestId, Sequence};
+use jetwake::internals::stream::Notice;
 use jetwake::limits::Limits;
 use jetwake::node::Wake;
-use jetwake::stream::Notice;
 use jetwake::time::Time;
 use jetwake::wire::{
     Comparison, ComparisonMessage, RangeDigest, StreamConfig, StreamMessage, StreamMessageView,

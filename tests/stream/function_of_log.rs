@@ -4,8 +4,8 @@
 
 use bytes::Bytes;
 use jetwake::ids::Index;
+use jetwake::internals::stream::Notice;
 use jetwake::limits::Limits;
-use jetwake::stream::Notice;
 use jetwake::time::Duration;
 use jetwake::wire::{
     BatchMessageView, DiscardPolicy, EntryKind, GoTime, StreamConfig, StreamMessageView,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use jetwake::ids::{ByteCount, PeerId, RequestId, Sequence};
-use jetwake::stream::Notice;
+use jetwake::internals::stream::Notice;
 
 use crate::rig::{Pair, Replica, Sent, Store, assert_same, carry};
 

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use jetwake::ids::Index;
-use jetwake::stream::Notice;
+use jetwake::internals::stream::Notice;
 use jetwake::subject::Kind;
 use jetwake::wire::SyncRequest;
 

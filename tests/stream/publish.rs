@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use jetwake::ids::{ByteCount, RequestId, Sequence};
+use jetwake::internals::stream::check_config;
 use jetwake::limits::Limits;
-use jetwake::stream::check_config;
 use jetwake::time::Duration;
 use jetwake::wire::{
     DiscardPolicy, EntryKind, GoTime, MessageDelete, StreamConfig, StreamPurge, StreamSource,

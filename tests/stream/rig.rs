@@ -9,12 +9,12 @@ use std::ops::{Deref, DerefMut};
 
 use bytes::Bytes;
 use jetwake::command::{Answer, Command, Destination, Report, StoreChange};
-use jetwake::context::Context;
 use jetwake::event::{Damage, LostMessages, StoreMark, StoredMessage};
 use jetwake::ids::{ByteCount, Index, PeerId, RequestId, Sequence, StoreId, Term};
+use jetwake::internals::Context;
+use jetwake::internals::stream::{Notice, Proposal, Stream};
 use jetwake::limits::Limits;
 use jetwake::memory;
-use jetwake::stream::{Notice, Proposal, Stream};
 use jetwake::subject::{Kind, Subject, sync_ack_with};
 use jetwake::time::Duration;
 use jetwake::wire::resend::{Delivery, Resend};
@@ -200,7 +200,7 @@ impl Replica {
     fn opened(mut self) -> Self {
         // Each start has another seed, and so other inboxes.
         thread_local!(static STARTS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) });
-        self.random = jetwake::random::Random::new(STARTS.replace(STARTS.get() + 1));
+        self.random = jetwake::internals::Random::new(STARTS.replace(STARTS.get() + 1));
         let memory::Store { mark, only_adds, configured, schedules, .. } = self.store.data.clone();
         self.stream.remember_schedules(schedules.as_ref());
         self.step(|stream, cx| stream.remember_configuration(cx.limits, configured.as_ref()));

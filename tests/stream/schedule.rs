@@ -2,7 +2,7 @@
 
 use jetwake::command::Command;
 use jetwake::ids::{ByteCount, RequestId, Sequence};
-use jetwake::stream::Notice;
+use jetwake::internals::stream::Notice;
 use jetwake::time::Duration;
 use jetwake::wire::{DiscardPolicy, GoTime, StreamConfig, SubjectTransform};
 

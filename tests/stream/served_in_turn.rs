@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use jetwake::budget::Budget;
 use jetwake::ids::{ByteCount, Index, PeerId};
-use jetwake::stream::Notice;
+use jetwake::internals::Budget;
+use jetwake::internals::stream::Notice;
 use jetwake::wire::StreamConfig;
 
 use crate::catchup::{behind, request_of};

@@ -1,10 +1,10 @@
 //! The serving side of a catchup: refusals, waiting requests, and the window.
 
 use bytes::Bytes;
-use jetwake::budget::Charge;
 use jetwake::ids::{Index, PeerId, Sequence, Term};
+use jetwake::internals::Charge;
+use jetwake::internals::stream::Notice;
 use jetwake::limits::Limits;
-use jetwake::stream::Notice;
 use jetwake::subject::{self, Subject};
 use jetwake::time::Duration;
 use jetwake::wire::{LegacyStreamState, StreamMessage, StreamState, SyncRequest};
@@ -275,7 +275,7 @@ fn a_member_that_reads_no_binary_snapshots_gets_the_older_form() {
     assert_eq!((legacy.first.get(), legacy.last.get(), legacy.messages), (3, 3000, 2994));
     assert_eq!(legacy.deleted, [5, 6, 7, 2999].map(Sequence::new));
     assert_eq!(
-        jetwake::stream::decode_snapshot(&data, &pair.one.limits).expect("read").state,
+        jetwake::internals::stream::decode_snapshot(&data, &pair.one.limits).expect("read").state,
         state
     );
     pair.one.limits.deleted = 4;

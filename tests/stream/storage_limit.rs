@@ -4,8 +4,8 @@ use jetwake::command::{Answer, Command, StoreChange};
 use jetwake::config::{GroupConfig, GroupKind};
 use jetwake::event::{Event, Opened, Request};
 use jetwake::ids::{ByteCount, GroupId, GroupName, RequestId, Sequence};
+use jetwake::internals::stream::Notice;
 use jetwake::node::Node;
-use jetwake::stream::Notice;
 use jetwake::time::Duration;
 use jetwake::wire::{DeleteRange, StreamConfig, SyncRequest};
 

@@ -1,7 +1,7 @@
 //! Transforms: messages are stored under other subjects than they were published to.
 
 use jetwake::ids::Index;
-use jetwake::stream::check_config;
+use jetwake::internals::stream::check_config;
 use jetwake::wire::{DiscardPolicy, StreamConfig, SubjectTransform};
 
 use crate::rig::{Pair, Replica, Store, ack, assert_contains, assert_same, carry, config, error};

@@ -3,18 +3,13 @@
 use std::ops::{Deref, DerefMut};
 
 use bytes::Bytes;
-use jetwake::budget::Budget;
 use jetwake::command::Command;
-use jetwake::common::Common;
-use jetwake::context::Context;
 use jetwake::ids::{GroupId, GroupName, Index, PeerId, Term};
+use jetwake::internals::stream::{Notice, OpenBatches, Stream};
+use jetwake::internals::{Budget, Common, Context, Outbox, Random, Stored};
 use jetwake::limits::{Limits, Timers};
-use jetwake::outbox::Outbox;
-use jetwake::random::Random;
-use jetwake::stream::{Notice, OpenBatches, Stream};
 use jetwake::subject::{Kind, Subject};
 use jetwake::time::{Duration, Time};
-use jetwake::usage::Stored;
 use jetwake::wire::{AppendEntry, AppendEntryBuilder, StreamConfig};
 
 /// A log record, as the group passes it to the stream.

@@ -4,7 +4,7 @@ use crate::golden;
 use crate::golden::{text, vectors};
 use bytes::Bytes;
 use jetwake::ids::{GroupName, PeerId};
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use jetwake::subject::{self, Kind, Report, Subject};
 
 fn parse(text: &str) -> Option<Kind> {

@@ -440,7 +440,7 @@ fn take_places(table: &[u8], length: usize) -> Option<(Vec<Place>, &[u8])> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use jetwake::random::Random;
+    use jetwake::internals::Random;
 
     use super::*;
 

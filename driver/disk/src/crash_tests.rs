@@ -17,7 +17,7 @@ use std::ops::RangeInclusive;
 use jetwake::command::{LogChange, StoreChange};
 use jetwake::event::{Damaged, Event, Failure, RecoveryStatus};
 use jetwake::ids::Sequence;
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use rustix::io::Errno;
 
 use self::rig::{Contents, GROUPS, Rig, Step, Workload};

@@ -345,7 +345,7 @@ impl Pages {
 
 #[cfg(test)]
 mod tests {
-    use jetwake::random::Random;
+    use jetwake::internals::Random;
 
     use super::*;
     use crate::simulated::{Files, Simulated};

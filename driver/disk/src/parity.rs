@@ -296,7 +296,7 @@ impl<'a> Parity<'a> {
 mod tests {
     use std::sync::Arc;
 
-    use jetwake::random::Random;
+    use jetwake::internals::Random;
 
     use super::*;
     use crate::chore::Chores;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use jetwake::node::formation::Roster;
+use jetwake::internals::formation::Roster;
 
 use crate::data_dir::{self, DataDir, write_copies};
 use crate::{DiskError, LOG};

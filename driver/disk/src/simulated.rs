@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use rustix::io::Errno;
 
 use crate::codec::Cipher;

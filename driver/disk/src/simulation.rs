@@ -7,8 +7,8 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use jetwake::command::Command;
 use jetwake::event::{Event, Opened};
 use jetwake::ids::{GroupId, GroupName};
+use jetwake::internals::Random;
 use jetwake::memory::MemoryDisk;
-use jetwake::random::Random;
 use rustix::io::Errno;
 
 use crate::DiskError;

@@ -125,7 +125,7 @@ impl Freer {
 
 #[cfg(test)]
 mod tests {
-    use jetwake::random::Random;
+    use jetwake::internals::Random;
 
     use super::*;
     use crate::simulated::Simulated;

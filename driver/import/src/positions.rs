@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jetwake::stream::header_field;
+use jetwake::internals::stream::header_field;
 use jetwake::subject::matches;
 use jetwake::wire::RetentionPolicy;
 use serde::{Deserialize, Serialize};

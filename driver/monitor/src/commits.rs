@@ -6,7 +6,7 @@ use bytes::Bytes;
 use jetwake::command::ClientCommand;
 use jetwake::event::ClientEvent;
 use jetwake::ids::GroupId;
-use jetwake::node::names::Names;
+use jetwake::internals::names::Names;
 use jetwake::time::{Duration, Time};
 
 use crate::latency::Latencies;

@@ -263,8 +263,8 @@ fn path(target: &str) -> &str {
 mod tests {
     use jetwake::config::Config;
     use jetwake::ids::{GroupId, GroupName, Index};
+    use jetwake::internals::health::GroupHealth;
     use jetwake::node::Node;
-    use jetwake::node::health::GroupHealth;
     use tokio::sync::mpsc;
 
     use super::super::{About, Probe, Sample};

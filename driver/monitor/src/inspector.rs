@@ -8,9 +8,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use jetwake::GroupId;
+use jetwake::internals::health::Checkup;
+use jetwake::internals::names::Kind;
 use jetwake::ledger::{Part, Stage};
-use jetwake::node::health::Checkup;
-use jetwake::node::names::Kind;
 use jetwake_net::Compiled;
 use jetwake_net::text::printable;
 use serde_json::{Value, json};
@@ -18,8 +18,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::answers::{Answers, Reservation};
-use super::common::Common;
 use super::jetstream::{JetStreamSample, is_set, shows_accounts, text};
+use super::pace::Pace;
 use super::process::Process;
 use super::raftz::raftz;
 use super::system::now;
@@ -116,7 +116,7 @@ pub(crate) async fn off_thread<T: Send + 'static>(
 pub struct Inspector {
     /// The way to the current node.
     pub(crate) probes: watch::Sender<mpsc::Sender<Probe>>,
-    common: Arc<Common>,
+    pace: Arc<Pace>,
     pub(crate) answers: Arc<Answers>,
     about: watch::Sender<Arc<About>>,
     /// See [`tolerate_shortages`](Self::tolerate_shortages).
@@ -135,10 +135,10 @@ pub struct Inspector {
 
 impl Inspector {
     pub(crate) fn new(probes: mpsc::Sender<Probe>, about: About) -> Self {
-        let (common, about) = (Arc::new(Common::new()), watch::Sender::new(Arc::new(about)));
+        let (pace, about) = (Arc::new(Pace::new()), watch::Sender::new(Arc::new(about)));
         Self {
             probes: watch::Sender::new(probes),
-            common,
+            pace,
             answers: Arc::default(),
             about,
             started: now(),
@@ -412,8 +412,8 @@ impl Inspector {
     }
 
     pub(crate) async fn probe(&self, purpose: Purpose) -> Result<Sample, String> {
-        self.common.wait().await;
-        self.ask(purpose).await.inspect(|sample| self.common.charge(sample.cost))
+        self.pace.wait().await;
+        self.ask(purpose).await.inspect(|sample| self.pace.charge(sample.cost))
     }
 
     pub(crate) async fn ask(&self, purpose: Purpose) -> Result<Sample, String> {
@@ -452,7 +452,7 @@ mod tests {
     async fn a_readiness_check_overtakes_the_health_checks_that_wait() {
         let (probes, mut received) = mpsc::channel::<Probe>(1);
         let inspector = Inspector::new(probes, About::default());
-        inspector.common.charge(PROBE_TIMEOUT);
+        inspector.pace.charge(PROBE_TIMEOUT);
         tokio::spawn(async move {
             let readiness = json!({ "js-server-only": true });
             tokio::join!(inspector.check_health(), inspector.healthz(&readiness))

@@ -3,11 +3,10 @@
 use std::fmt::{Display, Write};
 
 use jetwake::command::Role;
+use jetwake::internals::health::GroupHealth;
+use jetwake::internals::names::Kind;
 use jetwake::ledger::Part;
-use jetwake::node::health::GroupHealth;
-use jetwake::node::names::Kind;
-use jetwake::raft::{Catchup, Gap};
-use jetwake::status::MemoryUse;
+use jetwake::status::{Catchup, Gap, MemoryUse};
 use jetwake_disk::Usage;
 use jetwake_net::transport::Counters;
 use serde_json::Value;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jetwake::node::health::Checkup;
-use jetwake::node::names::{Kind, Names};
+use jetwake::internals::health::Checkup;
+use jetwake::internals::names::{Kind, Names};
 use jetwake::node::{ClientCounters, Node};
 use jetwake::status::MemoryUse;
 use jetwake::{GroupId, Time};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use jetwake::command::Role;
 use jetwake::ids::PeerId;
-use jetwake::node::names::Kind;
+use jetwake::internals::names::Kind;
 use serde_json::value::to_raw_value;
 use serde_json::{Value, json};
 

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use jetwake::command::{Answer, Message};
 use jetwake::event::Request;
 use jetwake::ids::{ByteCount, PeerId, Sequence};
-use jetwake::raft::Change;
+use jetwake::internals::MemberChange;
 use jetwake::wire::ApiError;
 use serde::Deserialize;
 use serde_json::Value;
@@ -38,10 +38,10 @@ type Result<T, E = ClientError> = std::result::Result<T, E>;
 
 /// The name that addresses the meta group in place of a stream's. Its leader takes
 /// [`Request::Api`]. `STREAM.CONSUMER` addresses a consumer's group.
-pub const META_GROUP: &str = jetwake::node::names::META_GROUP;
+pub const META_GROUP: &str = jetwake::internals::names::META_GROUP;
 /// The name whose info lists the addresses of a node's peers.
 #[doc(hidden)]
-pub const PEERS: &str = jetwake::node::requests::PEERS;
+pub const PEERS: &str = jetwake::internals::requests::PEERS;
 /// Maximum number of addresses that a client learns from one node.
 const MAX_PEERS: usize = 64;
 
@@ -431,10 +431,10 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`request_json`](Self::request_json).
-    pub async fn change_members(&mut self, stream: &str, change: Change) -> Result<Value> {
+    pub async fn change_members(&mut self, stream: &str, change: MemberChange) -> Result<Value> {
         let request = match change {
-            Change::Add(peer) => Request::AddPeer { peer },
-            Change::Remove(peer) => Request::RemovePeer { peer },
+            MemberChange::Add(peer) => Request::AddPeer { peer },
+            MemberChange::Remove(peer) => Request::RemovePeer { peer },
         };
         self.request_json(stream, &request).await
     }

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 use jetwake::Time;
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use jetwake::wire::GoTime;
 use serde_json::{Value, json};
 

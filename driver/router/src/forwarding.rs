@@ -6,8 +6,8 @@ mod groups;
 use std::mem::take;
 
 use bytes::Bytes;
+use jetwake::internals::Random;
 use jetwake::ledger::Part;
-use jetwake::random::Random;
 
 use crate::accounts::Accounts;
 use crate::client::quoted;

@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use jetwake::stream::header_field;
+use jetwake::Time;
+use jetwake::internals::FilterTree;
+use jetwake::internals::stream::header_field;
 use jetwake::subject::is_valid_filter;
-use jetwake::{FilterTree, Time};
 
 use crate::Barrier;
 use crate::accounts::Space;

@@ -1,11 +1,11 @@
 //! The [imports and mappings](crate::Sharing) that a router applies, by the accounts that they concern.
 
-use std::collections::BTreeMap;
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jetwake::FilterTree;
+use jetwake::internals::FilterTree;
 use jetwake::subject::{collide, is_subset, matches};
 
 use crate::accounts::{Accounts, Space};

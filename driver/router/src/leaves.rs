@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jetwake::Time;
-use jetwake::stream::header_field;
+use jetwake::internals::stream::header_field;
 use serde_json::Value;
 
 use self::border::Border;

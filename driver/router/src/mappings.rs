@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jetwake::FilterTree;
-use jetwake::random::Random;
+use jetwake::internals::{FilterTree, Random};
 use jetwake::subject_transform::Transform;
 
 use crate::sharing::{Mapping, check_subject};

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use jetwake::FilterTree;
+use jetwake::internals::FilterTree;
 use jetwake::subject::{is_subset, matches};
 
 use crate::access::User;

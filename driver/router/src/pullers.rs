@@ -5,7 +5,7 @@
 
 use std::ops::RangeInclusive;
 
-use jetwake::random::Random;
+use jetwake::internals::Random;
 
 use crate::policy::Policy;
 use crate::subjects::{ACK, NEXT, consumer_of, without_ack_numbers};

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jetwake::Time;
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use jetwake::subject::matches;
 
 use crate::ConnectionId;

@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use jetwake::Time;
-use jetwake::stream::header_field;
+use jetwake::internals::stream::header_field;
 use jetwake::subject::PULLER;
 
 use crate::accounts::Space;

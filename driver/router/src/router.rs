@@ -26,8 +26,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jetwake::Time;
+use jetwake::internals::Random;
 use jetwake::ledger::Ledger;
-use jetwake::random::Random;
 
 use crate::account_limits::AccountLimits;
 use crate::accounts::Accounts;

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use jetwake::{FilterTree, Time};
+use jetwake::Time;
+use jetwake::internals::FilterTree;
 use slab::Slab;
 
 use crate::ConnectionId;

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use jetwake::subject::TICKET;
 
 use crate::Identity;

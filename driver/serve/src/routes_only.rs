@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use jetwake::node::formation::{Card, Formation};
+use jetwake::internals::formation::{Card, Formation};
 use jetwake_net::randomness;
 use jetwake_net::transport::discovery::Start;
 use jetwake_net::transport::routes::Routes;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use jetwake::command::Command;
 use jetwake::event::Event;
 use jetwake::ids::{GroupId, GroupName, Index, Term};
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use jetwake::wire::{AppendEntryBuilder, EntryKind, StorageType, StreamMessageView};
 use serde_json::{Value, json};
 

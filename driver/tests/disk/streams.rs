@@ -134,7 +134,7 @@ fn a_delete_without_no_erase_removes_the_message_from_every_file() {
 fn a_purge_frees_the_space_of_the_log_too() {
     let dir = tempdir();
     let used = || usage(dir.path()).parts.iter().map(|(_, bytes)| bytes).sum::<u64>();
-    let (mut member, mut random) = (Member::start(dir.path()), jetwake::random::Random::new(1));
+    let (mut member, mut random) = (Member::start(dir.path()), jetwake::internals::Random::new(1));
     let payload = Bytes::from(noise(&mut random, 1 << 19));
     let empty = used();
     for _ in 0..20 {

@@ -34,7 +34,7 @@ async fn consumer(client: &Client) -> PullConsumer {
 /// Creates a stream with gaps, and a consumer with acknowledged, pending and redelivered messages.
 async fn fill(client: &Client) {
     ask(client, "STREAM.CREATE.S", json!({"name": "S", "subjects": ["s.>"]})).await;
-    let mut random = jetwake::random::Random::new(1);
+    let mut random = jetwake::internals::Random::new(1);
     for number in 1..=MESSAGES {
         let payload = noise(&mut random, number as usize * 800);
         let mut headers = HeaderMap::new();

@@ -8,8 +8,8 @@ use async_nats::Client;
 use futures_util::StreamExt;
 use jetwake::event::Request;
 use jetwake::ids::{PeerId, Sequence};
+use jetwake::internals::Random;
 use jetwake::limits::Limits;
-use jetwake::random::Random;
 use jetwake::wire::SyncRequest;
 use tokio::time::sleep;
 

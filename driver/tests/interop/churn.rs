@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use async_nats::Client;
 use jetwake::ids::GroupName;
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use jetwake_tokio::disk::Disk;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;

@@ -11,7 +11,7 @@ use async_nats::jetstream::message::PublishMessage;
 use async_nats::jetstream::stream::LastRawMessageErrorKind;
 use async_nats::jetstream::{self, Context};
 use futures_util::TryStreamExt;
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 

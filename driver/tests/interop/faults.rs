@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_nats::jetstream;
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 

@@ -9,7 +9,7 @@ use async_nats::Client;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use jetwake::ids::PeerId;
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use jetwake::wire::AppendEntry;
 use jetwake_tools::tap::{Show, TapOptions};
 use serde_json::Value;

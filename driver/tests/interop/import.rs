@@ -12,7 +12,7 @@ use std::process::Command;
 
 use async_nats::{Client, HeaderMap, Subject};
 use futures_util::StreamExt;
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use serde_json::{Value, json};
 
 use super::bed::{self, Bed, META, Plan, Release, api, create, granted, store};

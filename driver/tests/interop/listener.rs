@@ -11,7 +11,7 @@ use std::net::{Shutdown, TcpStream};
 use std::process::Command;
 use std::time::Duration;
 
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use tokio::time::Instant;
 
 use crate::bed;

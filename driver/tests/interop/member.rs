@@ -13,7 +13,7 @@ use jetwake::event::{Event, RecoveryStatus, Request};
 use jetwake::ids::{GroupId, GroupName, RequestId};
 use jetwake::memory::{Log, MemoryDisk};
 use jetwake::node::Node;
-use jetwake::raft::Status;
+use jetwake::status::Status;
 use jetwake::subject::{Kind, Subject};
 use jetwake::wire::VoteResponse;
 use jetwake_tokio::clock::Clock;

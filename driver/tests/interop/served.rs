@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jetwake::event::Request;
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use serde_json::json;
 use tokio::time::sleep;
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use jetwake::ids::{ByteCount, Sequence};
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;

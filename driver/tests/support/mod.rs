@@ -71,7 +71,7 @@ pub(crate) fn env_number(name: &str, default: usize) -> usize {
 }
 
 /// Bytes that do not compress.
-pub(crate) fn noise(random: &mut jetwake::random::Random, length: usize) -> Vec<u8> {
+pub(crate) fn noise(random: &mut jetwake::internals::Random, length: usize) -> Vec<u8> {
     std::iter::repeat_with(|| random.bits().to_le_bytes()).flatten().take(length).collect()
 }
 

@@ -18,8 +18,8 @@ use jetwake::command::{Command, Destination};
 use jetwake::config::{Config, GroupKind};
 use jetwake::event::{Event, Opened, StoreMark};
 use jetwake::ids::{ByteCount, Index, PeerId, Sequence, Term};
+use jetwake::internals::stream::sync_subject;
 use jetwake::memory::Store;
-use jetwake::stream::sync_subject;
 use jetwake::subject::{Kind, Subject};
 use jetwake::time::{Duration, Time};
 use jetwake::wire::{

@@ -1,7 +1,7 @@
 //! A server's stored roster, and the cards of other servers.
 
 use jetwake::event::Opened;
-use jetwake::node::formation::{Card, Formation, Roster, Route};
+use jetwake::internals::formation::{Card, Formation, Roster, Route};
 use jetwake::time::{Duration, Time};
 
 /// Takes each line as a card or a refusal. The identity never changes, and each roster can be read again.

@@ -4,10 +4,10 @@
 use std::fmt::Debug;
 
 use bytes::{Bytes, BytesMut};
-use jetwake::cluster::meta;
 use jetwake::ids::{ByteCount, GroupName};
+use jetwake::internals::cluster::decode as decode_meta_entry;
+use jetwake::internals::stream::decode_snapshot;
 use jetwake::limits::Limits;
-use jetwake::stream::decode_snapshot;
 use jetwake::wire::control::{Channel, Control};
 use jetwake::wire::{
     AccountUsage, ApiResponse, AppendEntry, AppendResponse, AssignmentReport, BatchMessage,
@@ -477,7 +477,7 @@ pub fn stream_assignment(input: &[u8]) {
         StreamAssignment::encode_remove,
     ];
     let assignment = settles(input, StreamAssignment::decode, &encoders);
-    if let Ok(MetaOp::AssignStream(entry)) = meta::decode(&input.to_vec().into(), &limits()) {
+    if let Ok(MetaOp::AssignStream(entry)) = decode_meta_entry(&input.to_vec().into(), &limits()) {
         assert_eq!(Some(*entry), assignment);
     }
 }
@@ -505,7 +505,7 @@ pub fn stream_state(input: &[u8]) {
         assert_eq!(sequences, state.deleted.sequences());
     }
     // As a snapshot, it may stand behind the stream's configuration and its message ids.
-    assert!(jetwake::stream::ids_in_snapshot(input) <= input.len() / 18);
+    assert!(jetwake::internals::stream::ids_in_snapshot(input) <= input.len() / 18);
     if let Ok(read) = decode_snapshot(&Bytes::copy_from_slice(input), &limits) {
         assert!(read.state.first <= read.state.last.next());
     }

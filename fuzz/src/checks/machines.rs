@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use jetwake::ids::Index;
+use jetwake::internals::addresses::Addresses;
 use jetwake::machine::{Directory, DurableMachine, OutputCodec};
 use jetwake::machine::{SessionId, SessionOutput, SessionTable, Sessions};
-use jetwake::node::addresses::Addresses;
 use serde_json::Value;
 
 type Machine = Sessions<Directory>;

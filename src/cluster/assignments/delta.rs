@@ -8,7 +8,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 
 use super::{Assigned, AssignedConsumer, Assignments, Change, StreamKey};
-use crate::sorted::SortedMap;
+use crate::internal::sorted::SortedMap;
 
 /// The most consumers with which a stream is shared after a consumer's change. The next change then
 /// copies their list.
@@ -84,7 +84,7 @@ mod tests {
     use alloc::vec::Vec;
 
     use super::*;
-    use crate::random::Random;
+    use crate::internal::random::Random;
     use crate::wire::{ConsumerAssignment, RaftGroup, StreamAssignment, StreamConfig};
 
     fn random_change(all: &mut Assignments, random: &mut Random) -> Option<Change> {

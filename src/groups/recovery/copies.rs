@@ -11,8 +11,8 @@ use crate::event::AsideCopy;
 use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::ids::{GroupId, GroupName};
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::recovery::Phase;
-use crate::sorted::{SortedMap, SortedSet};
 use crate::wire::control::recovery::ListedCopy;
 
 #[derive(Debug, Default)]

@@ -8,8 +8,8 @@ use crate::cluster::assignments::StreamKey;
 use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
 use crate::ids::PeerId;
+use crate::internal::sorted::sort_by;
 use crate::replica::Census;
-use crate::sorted::sort_by;
 use crate::wire::ClientInfo;
 use crate::wire::control::recovery::{
     Condition, ListedConflict, Replica, StuckGroup, StuckReplica,

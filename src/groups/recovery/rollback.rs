@@ -3,10 +3,10 @@
 use alloc::vec::Vec;
 
 use crate::command::Command;
-use crate::context::Context;
 use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::ids::GroupName;
+use crate::internal::context::Context;
 use crate::recovery::rollback::taints_unassigned;
 
 /// Responds for the replicas that the meta group does not assign here. A later assignment would

@@ -15,11 +15,11 @@ use crate::exchange::ToCoordinator;
 use crate::groups::Groups;
 use crate::groups::group::{Group, NewGroup, StateMachine};
 use crate::ids::{GroupId, GroupName, Index, Sequence};
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::recovery::decide::has_lost_replica;
 use crate::recovery::halt::Attempts;
 use crate::recovery::{Incarnation, Policy};
 use crate::replica::{Opening, Successor};
-use crate::sorted::{SortedMap, SortedSet};
 use crate::wire::control::Channel;
 
 /// The replicas of this node that were set aside or opened again.

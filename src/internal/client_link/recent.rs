@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::command::StoreChange;
 use crate::ids::{GroupId, Sequence};
-use crate::sorted::SortedMap;
+use crate::internal::sorted::SortedMap;
 
 /// Maximum messages of a batch that is copied. A larger batch spreads the cost of its read.
 const MAX_BATCH: usize = 16;

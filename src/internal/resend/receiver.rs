@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::Part;
 use crate::ids::PeerId;
+use crate::internal::sorted::SortedMap;
 use crate::limits::Limits;
-use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wire::resend::{Echo, Resend, Span};
 

@@ -18,7 +18,6 @@ use super::iterators::{IntoIter, IntoKeys, Iter, IterMut, Keys, Range, Values};
 #[derive(Clone)]
 pub struct SortedMap<K, V>(pub(super) Chunks<(K, V)>);
 
-#[expect(missing_docs, reason = "these are the methods of `BTreeMap`")]
 impl<K, V> SortedMap<K, V> {
     pub const fn new() -> Self {
         Self(Chunks::new())
@@ -126,7 +125,6 @@ impl<K, V> SortedMap<K, V> {
     }
 }
 
-#[expect(missing_docs, reason = "these are the methods of `BTreeMap`")]
 impl<K: Ord, V> SortedMap<K, V> {
     /// The position of a key, or else the position at which to insert it.
     fn search<Q: Ord + ?Sized>(&self, key: &Q) -> Result<Position, Position>
@@ -285,7 +283,6 @@ pub enum Entry<'a, K, V> {
     Vacant(VacantEntry<'a, K, V>),
 }
 
-#[expect(missing_docs, reason = "these are the methods of `btree_map::Entry`")]
 impl<'a, K, V> Entry<'a, K, V> {
     pub fn or_insert_with(self, value: impl FnOnce() -> V) -> &'a mut V {
         match self {

@@ -16,7 +16,6 @@ use super::map::SortedMap;
 #[derive(Clone, PartialEq, Eq)]
 pub struct SortedSet<T>(SortedMap<T, ()>);
 
-#[expect(missing_docs, reason = "these are the methods of `BTreeSet`")]
 impl<T> SortedSet<T> {
     pub const fn new() -> Self {
         Self(SortedMap::new())
@@ -59,7 +58,6 @@ impl<T> SortedSet<T> {
     }
 }
 
-#[expect(missing_docs, reason = "these are the methods of `BTreeSet`")]
 impl<T: Ord> SortedSet<T> {
     pub fn insert(&mut self, member: T) -> bool {
         self.0.insert(member, ()).is_none()

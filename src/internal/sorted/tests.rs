@@ -6,8 +6,9 @@ use alloc::vec::Vec;
 use core::ops::Bound;
 
 use super::chunks::CHUNK;
-use super::{Entry, SortedMap, SortedSet, sort_by_key};
-use crate::random::Random;
+use super::map::Entry;
+use super::{SortedMap, SortedSet, sort_by_key};
+use crate::internal::random::Random;
 
 /// A map beside its model.
 #[derive(Default)]

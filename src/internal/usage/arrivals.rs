@@ -4,9 +4,9 @@
 //! Only streams near a limit are counted, so that other publishes skip this work.
 
 use super::{AccountNumber, Stored, replace_part};
-use crate::common::Common;
+use crate::internal::common::Common;
+use crate::internal::sorted::SortedMap;
 use crate::limits::Limits;
-use crate::sorted::SortedMap;
 
 /// A limit is near if it leaves less room than this.
 pub(crate) const MARGIN: u64 = 256 << 20;

@@ -8,8 +8,8 @@ use alloc::vec::Vec;
 
 use super::{AccountNumber, Metered, Usage, replace_part};
 use crate::ids::GroupId;
+use crate::internal::sorted::SortedMap;
 use crate::options::{AccountQuota, Quotas, StorageQuota, Tier};
-use crate::sorted::SortedMap;
 use crate::wire::control::TierUsage;
 use crate::wire::{StorageType, StreamConfig};
 

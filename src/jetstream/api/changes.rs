@@ -22,9 +22,9 @@ use crate::cluster::committed::{Committed, Operation};
 use crate::groups::Groups;
 use crate::groups::group::StateMachine;
 use crate::ids::GroupId;
+use crate::internal::sorted::SortedMap;
 use crate::jetstream::link::{Asset, Deferred, Link, send_notice};
 use crate::jetstream::parts::Parts;
-use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 use crate::wire::control::{EntryId, Notice, Reminder};
 use crate::wire::{

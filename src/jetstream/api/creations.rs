@@ -9,8 +9,8 @@ use alloc::vec::Vec;
 
 use crate::cluster::committed::{Committed, Operation};
 use crate::groups::Groups;
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::jetstream::link::send_notice;
-use crate::sorted::{SortedMap, SortedSet};
 use crate::time::{Duration, Time};
 use crate::wire::control::{EntryId, Notice, Reminder};
 

@@ -18,8 +18,8 @@ use crate::groups::group::Group;
 use crate::groups::succession::{Stage, Succession};
 use crate::ids::GroupId;
 use crate::internal::client_link::{API, Route};
-use crate::outbox::Outbox;
-use crate::sorted::SortedMap;
+use crate::internal::outbox::Outbox;
+use crate::internal::sorted::SortedMap;
 
 /// The groups whose successions an account's clients know of.
 #[derive(Debug, Default)]

@@ -43,7 +43,7 @@ use super::parts::Parts;
 use crate::groups::Groups;
 use crate::groups::journal::Bookmark;
 use crate::ids::{GroupId, PeerId};
-use crate::sorted::{SortedMap, SortedSet};
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::time::Time;
 use crate::wake::{Wake, earliest};
 

@@ -32,9 +32,9 @@ use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::ids::{GroupId, LoadId};
 use crate::internal::client_link::Route;
-use crate::outbox::Outbox;
-use crate::random::Random;
-use crate::sorted::{SortedMap, SortedSet};
+use crate::internal::outbox::Outbox;
+use crate::internal::random::Random;
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::time::{Duration, Time};
 
 /// Maximum backups that a node sends at a time, and maximum restores that it receives.

@@ -9,7 +9,7 @@ use crate::cluster::configs::filters;
 use crate::consumer::Consumer;
 use crate::groups::Groups;
 use crate::ids::{GroupId, Index, Sequence};
-use crate::sorted::{SortedMap, SortedSet};
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::stream::index::Filters;
 use crate::time::{Duration, Time};
 use crate::wire::AckPolicy;

@@ -10,7 +10,7 @@ use super::outgoing::send_status;
 use super::pulls::Pulls;
 use super::turn::Turn;
 use crate::consumer::MAX_INBOXES;
-use crate::sorted::{SortedMap, SortedSet};
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::time::{Duration, Time};
 use crate::wire::ConsumerOp;
 

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use super::turn::{Task, Turn};
 use crate::command::Message;
 use crate::event::ClientMessage;
+use crate::internal::outbox::Outbox;
 use crate::internal::stored_header::for_client;
-use crate::outbox::Outbox;
 use crate::wire::SequencePair;
 
 /// The fields that a delivery may gain.

@@ -19,8 +19,8 @@ use crate::canary::inject_bug;
 use crate::command::ClientCommand;
 use crate::event::{ClientMessage, ConsumerAction};
 use crate::ids::{PeerId, Sequence};
+use crate::internal::outbox::Outbox;
 use crate::jetstream::link::{ECHO, check_api_level, header_number};
-use crate::outbox::Outbox;
 use crate::stream::index::StreamIndex;
 use crate::subject::PULLER;
 use crate::wire::{

@@ -5,7 +5,7 @@
 
 use super::turn::Turn;
 use crate::ids::Sequence;
-use crate::sorted::SortedMap;
+use crate::internal::sorted::SortedMap;
 use crate::time::Duration;
 
 /// A setback of fewer nanoseconds is ignored, as the usual difference between two servers.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::ids::{GroupId, Sequence};
 use crate::internal::filter_tree::FilterTree;
-use crate::sorted::{SortedMap, SortedSet};
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::stream::Preview;
 use crate::stream::index::StreamIndex;
 

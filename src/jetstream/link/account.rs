@@ -11,9 +11,9 @@ use crate::exchange::ToSibling;
 use crate::groups::Groups;
 use crate::groups::siblings::{HOME, Recipient};
 use crate::ids::PeerId;
-use crate::sorted::SortedMap;
+use crate::internal::sorted::SortedMap;
+use crate::internal::usage::replace_part;
 use crate::time::{Duration, Time};
-use crate::usage::replace_part;
 use crate::wire::control::{Notice, TierUsage, Usage};
 
 /// The delay after which a change in a node's usage is announced.

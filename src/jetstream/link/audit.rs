@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::{Link, weight};
 use crate::event::ClientMessage;
 use crate::groups::Groups;
-use crate::sorted::SortedMap;
+use crate::internal::sorted::SortedMap;
 use crate::stream::header_field;
 use crate::subject::needs_operator;
 use crate::time::{Duration, Time};

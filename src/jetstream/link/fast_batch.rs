@@ -26,7 +26,7 @@ use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::ids::{GroupId, Sequence};
 use crate::internal::outbox::Outbox;
-use crate::sorted::SortedMap;
+use crate::internal::sorted::SortedMap;
 use crate::stream::{Trace, header_field, without_api_level};
 use crate::time::Time;
 use crate::wire::control::Notice;

@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use crate::cluster::assignments::{Assignments, StreamKey};
 use crate::internal::filter_tree::FilterTree;
+use crate::internal::sorted::SortedSet;
 use crate::options::ConfiguredStream;
-use crate::sorted::SortedSet;
 use crate::subject::matches;
 
 /// Maximum subscriptions remembered. Past it, every inbox counts as having a subscriber until the

@@ -19,7 +19,7 @@ use crate::groups::invariants::check_sum;
 use crate::ids::{GroupId, RequestId};
 use crate::internal::api_json::refusal;
 use crate::internal::client_link::{FIRST_CLIENT_REQUEST, NotSent, REQUEST_BITS};
-use crate::outbox::Outbox;
+use crate::internal::outbox::Outbox;
 use crate::wire::{ApiError, ApiResponse, PublishAckResponse, ResponseType};
 
 /// Bytes that a pending request costs in addition to its message.

@@ -38,7 +38,7 @@ use crate::groups::group::StateMachine;
 use crate::groups::journal::{Bookmark, Entry};
 use crate::groups::readers::await_commits;
 use crate::ids::{GroupId, Index, Sequence};
-use crate::sorted::{SortedMap, SortedSet};
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::stream::index::Filters;
 use crate::time::Time;
 use crate::wake::Wake;

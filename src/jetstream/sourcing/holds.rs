@@ -10,7 +10,7 @@ use super::{Sourcing, is_local, link};
 use crate::cluster::assignments::StreamKey;
 use crate::groups::Groups;
 use crate::ids::{GroupId, Sequence};
-use crate::sorted::SortedMap;
+use crate::internal::sorted::SortedMap;
 use crate::stream::index::{Filters, StreamIndex};
 use crate::stream::source_key;
 use crate::wire::control::{Holder, Request};

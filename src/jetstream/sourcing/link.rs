@@ -9,9 +9,9 @@ use bytes::Bytes;
 
 use crate::canary::inject_bug;
 use crate::command::Message;
-use crate::context::Context;
 use crate::event::ClientMessage;
 use crate::ids::Sequence;
+use crate::internal::context::Context;
 use crate::internal::trail::{Landmark, Trail};
 use crate::limits::Limits;
 use crate::raft::Raft;

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::MAX_SERVERS;
 use crate::ids::Index;
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::recovery::Incarnation;
-use crate::sorted::{SortedMap, SortedSet};
 
 const HEADER: &str = "jetwake cluster 1 ";
 

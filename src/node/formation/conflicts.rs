@@ -10,7 +10,7 @@ use alloc::string::String;
 use super::contacts::{Contacts, EXPIRY};
 use super::refusal::{Reason, Refusal};
 use super::{Card, Charter, MAX_SERVERS};
-use crate::sorted::SortedMap;
+use crate::internal::sorted::SortedMap;
 use crate::time::Time;
 
 #[derive(Debug, Default)]

@@ -11,7 +11,7 @@ use super::namesakes::Namesakes;
 use super::refusal::{Reason, Refusal};
 use super::{Card, MAX_SERVERS, Route};
 use crate::ids::PeerId;
-use crate::sorted::{SortedMap, SortedSet};
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::time::{Duration, Time};
 
 /// The pause after a failed call. It grows to four times this.

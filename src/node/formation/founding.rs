@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 
 use super::contacts::Contacts;
 use super::{Card, Charter};
-use crate::sorted::{SortedMap, SortedSet};
+use crate::internal::sorted::{SortedMap, SortedSet};
 
 /// The cluster that this server may found.
 pub(super) struct Plan {

@@ -6,7 +6,7 @@
 use alloc::string::String;
 
 use super::{Card, MAX_SERVERS};
-use crate::sorted::SortedMap;
+use crate::internal::sorted::SortedMap;
 use crate::time::Time;
 
 /// The processes with data that have claimed the name of a running server, by their numbers.

@@ -11,8 +11,8 @@ use bytes::Bytes;
 
 use super::arrivals::Arrivals;
 use crate::ids::{Index, PeerId, Term};
+use crate::internal::outbox::Outbox;
 use crate::limits::Timers;
-use crate::outbox::Outbox;
 use crate::raft::snapshot::Snapshots;
 use crate::raft::{Context, Env, send_to};
 use crate::subject::Subject;

@@ -17,8 +17,8 @@ use super::invariants::holds;
 use crate::canary::inject_bug;
 use crate::command::LogChange;
 use crate::ids::{ByteCount, GroupId, Index, LogSize, Term, WriteId};
-use crate::outbox::Outbox;
-use crate::sorted::SortedMap;
+use crate::internal::outbox::Outbox;
+use crate::internal::sorted::SortedMap;
 use size::Sizes;
 use writes::Writes;
 

@@ -36,8 +36,8 @@ use super::{Env, Log, Position, View};
 use crate::command::{LogChange, Report};
 use crate::event::{Damage, Damaged, Impairment, Loss, RecoveryStatus};
 use crate::ids::{Index, PeerId, Term};
-use crate::outbox::Outbox;
-use crate::sorted::{SortedMap, SortedSet};
+use crate::internal::outbox::Outbox;
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::time::Time;
 use crate::wire::AppendEntry;
 use crate::wire::control::recovery::Condition;
@@ -105,7 +105,7 @@ impl RecoveryState {
 /// A group's bootstrap history, as known before this server's member is opened.
 #[doc(alias = "bootstrap")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Founding {
+pub(crate) enum Founding {
     /// Nothing: the assigned members may have changed since the group was created.
     #[default]
     Unknown,

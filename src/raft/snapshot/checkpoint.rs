@@ -19,7 +19,7 @@ use super::{Body, Effect, Origin, SnapshotTask, Snapshots};
 use crate::command::{CheckpointUpdate, Command, LogChange, Report, SnapshotRefusal};
 use crate::event::CheckpointStep;
 use crate::ids::{CheckpointId, Index};
-use crate::outbox::Outbox;
+use crate::internal::outbox::Outbox;
 use crate::raft::{Env, Load, Log, Position};
 use crate::wire::{AppendEntry, EntryKind, SnapshotReader};
 

@@ -146,7 +146,7 @@ impl Origin {
 
 /// A durable snapshot, or one chunk of it, for the state machine to restore.
 #[derive(Clone, Debug)]
-pub struct Installed {
+pub(crate) struct Installed {
     /// The last record that the snapshot covers.
     pub position: Position,
     /// The offset of `data` within the snapshot's data.

@@ -16,12 +16,12 @@ use super::verify::ReadbackCheck;
 use super::{Effect, Origin, SnapshotTask, Snapshots};
 use crate::command::{LogChange, Report, SnapshotRefusal};
 use crate::ids::{Index, WriteId};
+use crate::internal::outbox::Outbox;
+use crate::internal::sorted::SortedMap;
 use crate::limits::Limits;
-use crate::outbox::Outbox;
 use crate::raft::catchup::chunks::MAX_CHUNK_READS;
 use crate::raft::catchup::follower::{ActiveCatchup, Phase};
 use crate::raft::{DropReason, Env, Load, Position, StateForm};
-use crate::sorted::SortedMap;
 use crate::time::Duration;
 use crate::wire::{
     Fault, PeerState, SnapshotId, SnapshotReader, SnapshotTransfer, TransferMessage, WireError,

@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use super::InlineSnapshot;
 use crate::command::LogChange;
 use crate::ids::{GroupId, GroupName, WriteId};
-use crate::outbox::Outbox;
+use crate::internal::outbox::Outbox;
 use crate::raft::Position;
 use crate::wire::{SnapshotHash, SnapshotHead, SnapshotId, SnapshotSeal};
 

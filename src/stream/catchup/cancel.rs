@@ -12,8 +12,8 @@ use bytes::Bytes;
 
 use super::follower::Ack;
 use crate::command::{Command, Destination};
-use crate::context::Context;
 use crate::ids::PeerId;
+use crate::internal::context::Context;
 use crate::subject::Subject;
 use crate::time::Time;
 use crate::wire::CatchupNote;

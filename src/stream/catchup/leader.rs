@@ -17,14 +17,14 @@ use bytes::Bytes;
 
 use super::peers::CatchupPeers;
 use super::session::{Phase, Run, Serving};
-use crate::budget::Charge;
 use crate::canary::inject_bug;
 use crate::command::{Command, Destination, Report};
-use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{ByteCount, GroupId, Index, LoadId, PeerId, Sequence};
+use crate::internal::budget::Charge;
+use crate::internal::context::Context;
 use crate::internal::resend::{Pacer, Unacked};
-use crate::sorted::SortedMap;
+use crate::internal::sorted::SortedMap;
 use crate::stream::repair::fetch::{QUEUED, SALVAGE};
 use crate::subject::{self, Subject, Token};
 use crate::time::Time;
@@ -42,7 +42,7 @@ const SALVAGE_RETRIES: u8 = 15;
 
 /// All catchups that one stream serves.
 #[derive(Debug)]
-pub struct Server {
+pub(crate) struct Server {
     group: GroupId,
     serving: SortedMap<Token, Serving>,
     /// The catchup of each read, unless it has ended since.
@@ -66,7 +66,7 @@ struct Seen {
 
 /// The positions of the stream and its log.
 #[derive(Clone, Copy, Debug)]
-pub struct Reach {
+pub(crate) struct Reach {
     /// The last record of the log, committed or not.
     pub log: Index,
     /// The last record that the stream has applied.
@@ -77,7 +77,7 @@ pub struct Reach {
 
 /// The outcome of a catchup request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// The request is served, now or once enough is applied.
     Serving,
     /// The requester knows of more than this node has. A leader should step down.
@@ -88,7 +88,7 @@ pub enum Verdict {
 
 impl Server {
     /// Creates a server with no catchups.
-    pub fn new(group: GroupId) -> Self {
+    pub(crate) fn new(group: GroupId) -> Self {
         Self {
             group,
             serving: SortedMap::new(),
@@ -100,12 +100,12 @@ impl Server {
     }
 
     /// The lag of each follower being served.
-    pub const fn peers(&self) -> &CatchupPeers {
+    pub(crate) const fn peers(&self) -> &CatchupPeers {
         &self.peers
     }
 
     /// Whether this peer is being served.
-    pub fn serves(&self, peer: PeerId) -> bool {
+    pub(crate) fn serves(&self, peer: PeerId) -> bool {
         self.serving.values().any(|it| it.peer == Some(peer) && it.phase != Phase::Ended)
     }
 
@@ -123,7 +123,7 @@ impl Server {
     }
 
     /// Starts to serve a request, sending to `inbox`.
-    pub fn start(
+    pub(crate) fn start(
         &mut self,
         context: &mut Context<'_>,
         from: Option<PeerId>,
@@ -222,7 +222,7 @@ impl Server {
     }
 
     /// Starts the catchups that waited for the stream to apply more.
-    pub fn applied(&mut self, context: &mut Context<'_>, reach: Reach) -> Verdict {
+    pub(crate) fn applied(&mut self, context: &mut Context<'_>, reach: Reach) -> Verdict {
         let mut verdict = Verdict::Serving;
         let can_start = |serving: &Serving| {
             let Phase::Waiting(min) = serving.phase else { return false };
@@ -248,17 +248,17 @@ impl Server {
     }
 
     /// Resumes a catchup that was waiting for the node's budget.
-    pub fn budget_available(&mut self, context: &mut Context<'_>, token: Token) {
+    pub(crate) fn budget_available(&mut self, context: &mut Context<'_>, token: Token) {
         self.advance(context, token);
     }
 
     /// Whether this read belongs to a catchup.
-    pub fn owns(&self, load: LoadId) -> bool {
+    pub(crate) fn owns(&self, load: LoadId) -> bool {
         self.reads.contains_key(&load)
     }
 
     /// Sends the messages that were read for a catchup.
-    pub fn handle_read(
+    pub(crate) fn handle_read(
         &mut self,
         context: &mut Context<'_>,
         load: LoadId,
@@ -299,7 +299,12 @@ impl Server {
     }
 
     /// Ends the catchup whose read failed: unverified messages are never served.
-    pub fn handle_read_failed(&mut self, context: &mut Context<'_>, load: LoadId, why: &str) {
+    pub(crate) fn handle_read_failed(
+        &mut self,
+        context: &mut Context<'_>,
+        load: LoadId,
+        why: &str,
+    ) {
         let Some(token) = self.reads.remove(&load).flatten() else { return };
         let Some(serving) = self.serving.get_mut(&token) else { return };
         if serving.is_salvage {
@@ -324,7 +329,7 @@ impl Server {
     }
 
     /// Handles a follower's ack, its request for lost messages, or its abort with a reason.
-    pub fn handle_ack(
+    pub(crate) fn handle_ack(
         &mut self,
         context: &mut Context<'_>,
         token: Token,
@@ -387,7 +392,7 @@ impl Server {
     }
 
     /// The earliest timeout of a catchup, or the time of its next message.
-    pub fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         self.serving.values().map(Serving::deadline).min()
     }
 
@@ -396,7 +401,7 @@ impl Server {
     }
 
     /// Sends the messages that are due, and ends the catchups that have timed out.
-    pub fn handle_deadline(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn handle_deadline(&mut self, context: &mut Context<'_>) {
         let is_due = |at: Time| context.now >= at;
         for token in self.tokens(|serving| serving.pacer.deadline().is_some_and(is_due)) {
             self.advance(context, token);
@@ -416,7 +421,7 @@ impl Server {
     }
 
     /// Ends all catchups: the node no longer serves the stream.
-    pub fn stop(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn stop(&mut self, context: &mut Context<'_>) {
         while let Some((token, _)) = self.serving.first_key_value() {
             self.end(context, *token, "was dropped: this node stopped serving");
         }
@@ -474,13 +479,13 @@ impl Server {
 
     /// Returns `Some` if a catchup has sent everything but its end marker. The inner value is the
     /// digest of its messages, if the follower requested the final state.
-    pub fn next_ending(&self) -> Option<Option<RangeDigest>> {
+    pub(crate) fn next_ending(&self) -> Option<Option<RangeDigest>> {
         self.serving.values().find(|it| it.phase == Phase::Ending).map(|it| it.served)
     }
 
     /// Ends the next completed catchup with `state` or an empty message. Never sends both: if the
     /// state is lost, so is the end marker, and the follower retries.
-    pub fn finish(&mut self, context: &mut Context<'_>, state: Option<Bytes>) {
+    pub(crate) fn finish(&mut self, context: &mut Context<'_>, state: Option<Bytes>) {
         let mut all = self.serving.iter();
         let Some((&token, _)) = all.find(|(_, it)| it.phase == Phase::Ending) else { return };
         let end = state.unwrap_or_else(|| CatchupNote::Done.to_bytes());

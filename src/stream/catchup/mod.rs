@@ -2,7 +2,7 @@
 
 pub(crate) mod cancel;
 pub(crate) mod follower;
-pub mod leader;
-pub mod peers;
+pub(crate) mod leader;
+pub(crate) mod peers;
 pub(crate) mod response;
 mod session;

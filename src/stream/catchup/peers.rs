@@ -1,7 +1,7 @@
 //! The lag of the followers that are catching up, as the serving replica sees it.
 
 use crate::ids::PeerId;
-use crate::sorted::SortedMap;
+use crate::internal::sorted::SortedMap;
 
 /// The lag of each follower in a catchup, in messages.
 #[derive(Debug, Default)]

@@ -6,12 +6,12 @@ use alloc::vec::Vec;
 use bytes::{BufMut, Bytes, BytesMut};
 use thiserror::Error;
 
-use crate::budget::Charge;
 use crate::canary::inject_bug;
 use crate::command::{Command, Destination};
-use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{Index, PeerId, Sequence};
+use crate::internal::budget::Charge;
+use crate::internal::context::Context;
 use crate::internal::resend::{Bundle, End, FIRST_FLIGHT, Pacer, Part, Unacked};
 use crate::limits::Limits;
 use crate::subject::{self, Subject, Token};

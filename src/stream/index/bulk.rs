@@ -71,7 +71,7 @@ mod tests {
     use alloc::format;
 
     use super::*;
-    use crate::random::Random;
+    use crate::internal::random::Random;
 
     #[test]
     fn a_bulk_append_builds_the_same_index_as_single_ones() {

@@ -137,7 +137,7 @@ mod tests {
     use alloc::collections::BTreeSet;
 
     use super::*;
-    use crate::random::Random;
+    use crate::internal::random::Random;
 
     #[test]
     fn keys_match_an_ordinary_set_while_leaves_split_and_vanish() {

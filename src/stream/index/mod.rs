@@ -38,8 +38,8 @@ pub(super) use self::saved::Reconciliation;
 use self::subjects::Subjects;
 pub(super) use self::sweep::Sweep;
 use crate::ids::Sequence;
+use crate::internal::sorted::SortedMap;
 use crate::internal::work::{Exhausted, Garbage, Meter};
-use crate::sorted::SortedMap;
 use crate::wire::StorageType;
 
 /// The number of sealed chunks that are not packed, because links to new messages still change

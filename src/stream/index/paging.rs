@@ -13,9 +13,9 @@ use super::saved::Saving;
 use super::{StreamIndex, place};
 use crate::command::{Command, PageOperation};
 use crate::ids::{GroupId, LoadId, Sequence};
+use crate::internal::outbox::Outbox;
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::internal::work::{Exhausted, Scheduler};
-use crate::outbox::Outbox;
-use crate::sorted::{SortedMap, SortedSet};
 use crate::time::{Duration, Time};
 
 /// Maximum pages that one index reads at a time.

@@ -7,10 +7,10 @@ use super::*;
 use crate::command::Command;
 use crate::event::Event;
 use crate::ids::GroupId;
+use crate::internal::outbox::Outbox;
+use crate::internal::random::Random;
 use crate::internal::work::Allowance;
 use crate::memory::MemoryDisk;
-use crate::outbox::Outbox;
-use crate::random::Random;
 use crate::time::{Duration, Time};
 
 /// An index, and the driver that keeps its pages.

@@ -15,8 +15,8 @@ use super::subjects::{Subject, is_wild};
 use super::{Deleted, StreamIndex, place};
 use crate::ids::Sequence;
 use crate::internal::filter_tree::FilterTree;
+use crate::internal::sorted::SortedSet;
 use crate::internal::work::{Allowance, Exhausted};
-use crate::sorted::SortedSet;
 use crate::subject;
 
 /// The steps that each plan gets in the first round.

@@ -15,8 +15,8 @@ use super::chunk::Chunk;
 use super::paging::Paging;
 use super::subjects::Subject;
 use crate::ids::{Index, Sequence};
+use crate::internal::sorted::SortedMap;
 use crate::internal::work::{Allowance, Exhausted};
-use crate::sorted::SortedMap;
 use crate::time::{Duration, Time};
 
 /// The seed of the checksum. Raise it with any change to the encoding, also that of chunks and pages:

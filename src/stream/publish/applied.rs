@@ -3,8 +3,8 @@
 use super::Publisher;
 use super::header::Fields;
 use crate::command::Report;
-use crate::context::Context;
 use crate::ids::Sequence;
+use crate::internal::context::Context;
 use crate::wire::{ApiError, StreamMessageView};
 
 impl Publisher<'_> {

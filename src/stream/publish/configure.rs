@@ -2,7 +2,7 @@
 
 use super::inflight::{Leadership, PendingKind};
 use super::{Proposal, Publisher};
-use crate::context::Context;
+use crate::internal::context::Context;
 use crate::stream::reconfigure::mark_incarnation;
 use crate::stream::transform::SubjectTransform;
 use crate::time::Time;

@@ -16,8 +16,8 @@ use super::{
     COMPRESS_ABOVE, LAST_FIRST, Publisher, header, header_edit, letters, prepare_with_reply,
 };
 use crate::command::Message;
-use crate::context::Context;
 use crate::ids::{RequestId, Sequence};
+use crate::internal::context::Context;
 use crate::limits::Limits;
 use crate::raft::Raft;
 use crate::stream::SourcePosition;

@@ -8,9 +8,9 @@ use alloc::vec::Vec;
 
 use super::checks::Checks;
 use super::inflight::Flight;
-use crate::context::Context;
 use crate::ids::Sequence;
-use crate::sorted::{SortedMap, SortedSet};
+use crate::internal::context::Context;
+use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::stream::index::StreamIndex;
 use crate::stream::retention::limits::{RetentionLimits, allows_rollups};
 

@@ -6,7 +6,7 @@
 
 use super::checks::Checks;
 use super::header;
-use crate::context::Context;
+use crate::internal::context::Context;
 use crate::ledger::Part;
 use crate::stream::costs::{MESSAGE_OVERHEAD, reserved};
 use crate::stream::retention::limits::RetentionLimits;

@@ -40,9 +40,9 @@ pub(crate) use self::storage::Replaced;
 use super::contents::Contents;
 use super::origins::Origins;
 use crate::command::Answer;
-use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{LoadId, RequestId, Sequence};
+use crate::internal::context::Context;
 use crate::time::WallClock;
 use crate::wire::{
     ApiError, ApiResponse, Buffer, DiscardPolicy, PublishAckTemplate, ResponseType, StreamConfig,

@@ -7,7 +7,7 @@ use super::Publisher;
 use super::batch::Published;
 use super::checks::{Checks, Staged};
 use super::header::Fields;
-use crate::context::Context;
+use crate::internal::context::Context;
 use crate::stream::retention::limits::RetentionLimits;
 use crate::wire::DiscardPolicy;
 

@@ -12,8 +12,8 @@ use super::batch::Origin;
 use super::checks::Staged;
 use super::inflight::{Pending, PendingKind};
 use super::{COMPRESS_ABOVE, Publisher};
-use crate::context::Context;
 use crate::ids::RequestId;
+use crate::internal::context::Context;
 use crate::raft::Raft;
 use crate::wire::{EntryKind, StreamMessageView};
 

@@ -11,8 +11,8 @@ use super::Publisher;
 use super::checks::Refusal;
 use super::header::Trace;
 use super::inflight::PendingKind;
-use crate::context::Context;
 use crate::ids::{RequestId, Sequence};
+use crate::internal::context::Context;
 use crate::wire::ApiError;
 
 /// The last sequence that a publisher expects of a subject.

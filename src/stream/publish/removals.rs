@@ -2,8 +2,8 @@
 
 use super::inflight::PendingKind;
 use super::{LAST_FIRST, Proposal, Publisher};
-use crate::context::Context;
 use crate::ids::{RequestId, Sequence};
+use crate::internal::context::Context;
 use crate::stream::reconfigure::longest_json;
 use crate::subject;
 use crate::wire::{ApiError, MessageDelete, PurgeRequest, StorageType, StreamPurge};

@@ -11,8 +11,8 @@ use super::header::{self, Fields, Trace};
 use super::inflight::PendingKind;
 use super::{Proposal, refusal, refused};
 use crate::command::{Answer, Report};
-use crate::context::Context;
 use crate::ids::{GroupId, RequestId, Sequence};
+use crate::internal::context::Context;
 use crate::wire::{ApiError, PublishAckTemplate, ResponseType, StreamConfig};
 
 /// Bytes allocated at a time for publish acks.

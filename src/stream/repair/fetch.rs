@@ -27,9 +27,9 @@ use thiserror::Error;
 
 use super::rescan::SuspectRanges;
 use crate::command::{Place, RepairRange};
-use crate::context::Context;
 use crate::event::{LostMessages, StoreMark};
 use crate::ids::{Index, PeerId, Sequence, Term};
+use crate::internal::context::Context;
 use crate::internal::resend::Part;
 use crate::stream::catchup::response::{Arrival, Break, Obstacle, Response, Route};
 use crate::stream::index::message_size;

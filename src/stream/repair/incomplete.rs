@@ -31,12 +31,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::canary::inject_bug;
 use crate::command::StoreChange;
-use crate::context::Context;
 use crate::event::{Opened, StoreMark};
 use crate::ids::{Index, Sequence, Term};
+use crate::internal::context::Context;
+use crate::internal::outbox::Outbox;
 use crate::internal::work::Exhausted;
 use crate::limits::Limits;
-use crate::outbox::Outbox;
 use crate::stream::contents::{Applied, Contents};
 use crate::stream::index::{Bits, Ranges, StreamIndex};
 use crate::stream::removal::Deletions;

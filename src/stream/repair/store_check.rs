@@ -1,8 +1,8 @@
 //! Reads every message of a leader's store while the stream serves, before it becomes the only copy.
 //! A read that finds damage starts the repair, as any other does.
 
-use crate::context::Context;
 use crate::ids::{LoadId, Sequence};
+use crate::internal::context::Context;
 use crate::stream::contents::Contents;
 use crate::time::Time;
 

@@ -6,8 +6,8 @@
 
 use super::remover::STEP_INTERVAL;
 use crate::command::Message;
-use crate::context::Context;
 use crate::ids::Sequence;
+use crate::internal::context::Context;
 use crate::stream::Stream;
 use crate::stream::contents::Contents;
 use crate::time::Time;

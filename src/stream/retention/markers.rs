@@ -12,7 +12,7 @@ use alloc::string::ToString;
 use bytes::Bytes;
 
 use super::ttl::Ttl;
-use crate::context::Context;
+use crate::internal::context::Context;
 use crate::stream::duration;
 use crate::stream::publish::batch::{Origin, Published};
 use crate::stream::publish::checks::Checked;

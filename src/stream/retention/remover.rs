@@ -9,9 +9,9 @@ use core::mem::replace;
 
 use bytes::Bytes;
 
-use crate::context::Context;
 use crate::ids::Sequence;
-use crate::sorted::SortedMap;
+use crate::internal::context::Context;
+use crate::internal::sorted::SortedMap;
 use crate::stream::contents::Contents;
 use crate::stream::index::StreamIndex;
 use crate::stream::publish::Proposal;

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::StoreChange;
 use crate::ids::Sequence;
-use crate::outbox::Outbox;
+use crate::internal::outbox::Outbox;
 use crate::stream::Stream;
 use crate::stream::contents::Contents;
 use crate::time::{Duration, Time};

@@ -25,9 +25,9 @@ use bytes::Bytes;
 
 use super::contents::Contents;
 use super::turn::{Peers, Turn};
-use crate::context::Context;
 use crate::ids::{PeerId, Sequence};
-use crate::sorted::SortedSet;
+use crate::internal::context::Context;
+use crate::internal::sorted::SortedSet;
 use crate::subject::Subject;
 use crate::time::Time;
 

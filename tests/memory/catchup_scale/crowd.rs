@@ -6,9 +6,9 @@ use jetwake::command::{Command, Report};
 use jetwake::config::GroupKind;
 use jetwake::event::{Event, Request};
 use jetwake::ids::{GroupId, Index};
+use jetwake::internals::Random;
 use jetwake::limits::Limits;
 use jetwake::memory::Store;
-use jetwake::random::Random;
 use jetwake::time::{Duration, Time};
 use jetwake::wire::{StreamConfig, StreamMessage, StreamMessageView};
 

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jetwake::budget::Budget;
 use jetwake::command::{Command, Destination, Place, StoreChange};
 use jetwake::event::StoredMessage;
 use jetwake::ids::{Index, PeerId, Sequence, Term};
+use jetwake::internals::Budget;
 use jetwake::limits::Limits;
 use jetwake::wire::{
     AppendEntryBuilder, EntryKind, MessageDelete, StreamConfig, StreamMessageView,

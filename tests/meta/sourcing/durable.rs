@@ -235,7 +235,7 @@ fn ack_and_flow_control_subjects_can_name_the_account() {
 #[test]
 fn fast_batches_reach_a_durable_source_once_and_in_order_whatever_crashes() {
     for seed in 0..6 {
-        let mut random = jetwake::random::Random::new(seed);
+        let mut random = jetwake::internals::Random::new(seed);
         let mut servers = with_work_queue("");
         let mut config = info(&mut servers, "O")["config"].take();
         config["allow_batched"] = json!(true);

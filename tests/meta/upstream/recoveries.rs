@@ -1,8 +1,7 @@
 //! The replay of the meta log at a restart: `jetstream_cluster_1_test.go` and
 //! `jetstream_cluster_4_test.go` of nats-server.
 
-use jetwake::cluster::assignments::{Assignments, Change};
-use jetwake::cluster::recovery::Recovery;
+use jetwake::internals::cluster::{Assignments, Change, Recovery};
 use jetwake::wire::{ConsumerAssignment, StorageType, StreamAssignment};
 
 use crate::recovery::stage;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use jetwake::command::{CheckpointUpdate, Report, SnapshotRefusal};
 use jetwake::event::{CheckpointStep, Damaged};
 use jetwake::ids::{Index, PeerId, Term};
-use jetwake::raft::{Cancelled, Catchup};
+use jetwake::status::{Cancelled, Catchup};
 use jetwake::subject::Subject;
 use jetwake::wire::{PeerState, RaftSnapshot, SnapshotId, SnapshotTransfer, TransferMessage};
 use jetwake_sim::lone::{Append, Lone, Message};

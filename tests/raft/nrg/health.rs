@@ -1,7 +1,7 @@
 //! When a member says that it is healthy, and what it says before.
 
 use jetwake::event::StateMachineEvent;
-use jetwake::raft::{Health, Lacking};
+use jetwake::status::{Health, Lacking};
 
 use crate::common::{after, applied, commit, member, member_that_holds_nothing, progress, quiet};
 use crate::nrg::records;

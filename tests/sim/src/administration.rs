@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use jetwake::cluster::assignments::{Assignments, StreamKey};
 use jetwake::event::{GroupChange, GroupPlacement, Request, Routed};
+use jetwake::internals::cluster::{Assignments, StreamKey};
 use jetwake::wire::{Placement, StorageType, StreamConfig};
 
 use crate::dice::{Dice, PerMillion};

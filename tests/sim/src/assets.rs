@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use jetwake::cluster::assignments::{Assignments, StreamKey};
 use jetwake::config::GroupKind;
 use jetwake::ids::{GroupName, Index, PeerId};
+use jetwake::internals::cluster::{Assignments, StreamKey};
 use jetwake::limits::Limits;
 use jetwake::wire::{MetaOp, RaftGroup};
 

@@ -2,7 +2,7 @@
 
 use core::ops::Range;
 
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use jetwake::time::Duration;
 
 /// A probability in parts per million, which avoids floating point.

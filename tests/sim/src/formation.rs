@@ -11,11 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jetwake::event::{Event, RecoveryStatus, Request};
 use jetwake::ids::{GroupId, PeerId, RequestId, Term};
-use jetwake::memory::MemoryDisk;
 #[cfg(doc)]
-use jetwake::node::formation::Formation;
-use jetwake::node::formation::Route;
-use jetwake::node::health::Checkup;
+use jetwake::internals::formation::Formation;
+use jetwake::internals::formation::Route;
+use jetwake::internals::health::Checkup;
+use jetwake::memory::MemoryDisk;
 use jetwake::status::Status;
 use jetwake::time::{Duration, Time};
 

@@ -26,7 +26,7 @@ use jetwake::event::{CheckpointStep, Event, Request, StateMachineEvent};
 use jetwake::ids::{GroupId, GroupName, Index, PeerId, RequestId, Term};
 use jetwake::limits::{Limits, Timers};
 use jetwake::node::Node;
-use jetwake::raft::{Health, Status};
+use jetwake::status::{Health, Status};
 use jetwake::subject::{self, Subject};
 use jetwake::time::{Duration, Time};
 use jetwake::wire::control::Channel;

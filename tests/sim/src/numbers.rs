@@ -7,14 +7,14 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use jetwake::cluster::assignments::Assignments;
 use jetwake::command::Command;
 use jetwake::consumer::Consumer;
 use jetwake::event::Event;
 use jetwake::ids::{GroupId, GroupName, Index};
-use jetwake::node::names::Names;
+use jetwake::internals::cluster::Assignments;
+use jetwake::internals::names::Names;
 use jetwake::node::{InvariantViolation, Node, Wake};
-use jetwake::raft::{Health, Status};
+use jetwake::status::{Health, Status};
 use jetwake::time::Time;
 
 /// An id that no node uses.

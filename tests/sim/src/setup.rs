@@ -2,8 +2,8 @@
 
 use jetwake::config::{Config, GroupConfig, GroupKind};
 use jetwake::ids::GroupName;
+use jetwake::internals::Random;
 use jetwake::limits::{Limits, Timers};
-use jetwake::random::Random;
 use jetwake::time::{Duration, Time};
 use jetwake::wire::StreamConfig;
 

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use jetwake::ids::{Index, PeerId};
+use jetwake::internals::stream::Notice;
 use jetwake::limits::Limits;
-use jetwake::stream::Notice;
 use jetwake::time::Duration;
 use jetwake::wire::{EntryKind, StreamConfig, StreamMessageView};
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use jetwake::ids::Sequence;
-use jetwake::stream::Notice;
+use jetwake::internals::stream::Notice;
 use jetwake::time::Duration;
 use jetwake::wire::{DeleteRange, Op, StreamConfig, StreamMessageView};
 

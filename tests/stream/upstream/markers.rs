@@ -1,7 +1,7 @@
 //! Markers where the last message of a subject has ended: `jetstream_test.go`, `jetstream_cluster_2_test.go` and
 //! `jetstream_cluster_4_test.go` of nats-server.
 
-use jetwake::stream::check_config;
+use jetwake::internals::stream::check_config;
 use jetwake::time::Duration;
 use jetwake::wire::{DiscardPolicy, StreamConfig};
 

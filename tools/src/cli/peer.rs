@@ -7,7 +7,7 @@ use crate::client::{Client, ClientError, META_GROUP};
 use crate::text::printable;
 use clap::{Args, Subcommand};
 use jetwake::ids::PeerId;
-use jetwake::raft::Change;
+use jetwake::internals::MemberChange;
 use jetwake::wire::ApiError;
 use tokio::time::timeout;
 
@@ -81,7 +81,7 @@ pub(super) fn run(arguments: PeerArguments) -> Result<(), Failure> {
     let ServerArguments { meta, stream, server, access } = server;
     let stream = stream.unwrap_or_else(|| META_GROUP.into());
     let peer = PeerId::from_name(&server);
-    let change = if done == "added" { Change::Add(peer) } else { Change::Remove(peer) };
+    let change = if done == "added" { MemberChange::Add(peer) } else { MemberChange::Remove(peer) };
     let (mut nodes, access) = access.load()?;
     block_on(async {
         if meta {

@@ -12,7 +12,7 @@ use jetwake::event::{Event, Opened, RecoveryStatus, Request, SnapshotFound, Term
 use jetwake::ids::{ByteCount, GroupId, GroupName, Index, RequestId};
 use jetwake::limits::{Limits, Timers};
 use jetwake::node::Node;
-use jetwake::raft::Status;
+use jetwake::status::Status;
 use jetwake::subject::Subject;
 use jetwake::time::{Duration, Time};
 use jetwake::wire::{AppendEntry, DomainState, PeerState, RaftSnapshot};

@@ -1,6 +1,6 @@
 //! Subjects as the claims' own checks see them, which accept more than a server does. Upstream: `types.go`.
 
-use jetwake::FilterTree;
+use jetwake::internals::FilterTree;
 use jetwake_router::SharingKind;
 
 use crate::json::Fields;

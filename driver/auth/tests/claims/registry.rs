@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jetwake::Time;
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use jetwake_auth::{
     Account, Applicant, Change, Credential, Deletion, KeyKind, Operator, PublicKey, Registry,
     SigningKey, Source, Trust, Zone,

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use jetwake::command::Message;
 use jetwake::event::{StoreMark, StoredMessage};
 use jetwake::ids::{Index, Sequence};
+use jetwake::internals::stream::decode_snapshot;
 use jetwake::limits::Limits;
-use jetwake::stream::decode_snapshot;
 use jetwake::wire::{AppendEntry, ConfigureStream, StreamConfig};
 
 use super::Inspection;

@@ -5,8 +5,8 @@
 use jetwake::command::Message;
 use jetwake::event::{RecoveryStatus, StoredMessage};
 use jetwake::ids::{Index, PeerId, Sequence};
+use jetwake::internals::stream::decode_snapshot;
 use jetwake::limits::Limits;
-use jetwake::stream::decode_snapshot;
 use jetwake::wire::{AppendEntry, ConfigureStream, RaftSnapshot, SequenceSet, StreamConfig};
 use serde::{Deserialize, Serialize};
 

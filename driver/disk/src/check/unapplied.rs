@@ -7,21 +7,15 @@
 use std::convert::Infallible;
 
 use bytes::Bytes;
-use jetwake::budget::Budget;
 use jetwake::command::{Command, Place, StoreChange};
-use jetwake::common::Common;
-use jetwake::context::Context;
 use jetwake::event::{StoreMark, StoredMessage};
 use jetwake::ids::{GroupId, GroupName, Index, PeerId, Sequence};
+use jetwake::internals::stream::{OpenBatches, Stream, StreamIndex};
+use jetwake::internals::{Budget, Common, Context, Outbox, Random, Stored};
 use jetwake::limits::{Limits, Timers};
 use jetwake::node::Wake;
 use jetwake::options::Options;
-use jetwake::outbox::Outbox;
-use jetwake::random::Random;
-use jetwake::stream::index::StreamIndex;
-use jetwake::stream::{OpenBatches, Stream};
 use jetwake::time::Time;
-use jetwake::usage::Stored;
 use jetwake::wire::{AppendEntry, ConfigureStream, RaftSnapshot, StreamConfig, WireError};
 
 /// What a node would lend to the stream.

@@ -152,7 +152,7 @@ fn a_conversion_that_stops_at_any_point_is_repeated_or_completed() {
     let install = |dir: &Path, files: &crate::simulated::Files, eighths| {
         fs::create_dir_all(dir.join("segments")).unwrap();
         for (name, bytes) in
-            files.after_power_cut(&mut jetwake::random::Random::new(1), eighths).contents()
+            files.after_power_cut(&mut jetwake::internals::Random::new(1), eighths).contents()
         {
             fs::write(dir.join("segments").join(name), bytes).unwrap();
         }

@@ -7,7 +7,7 @@ use jetwake::Setup;
 use jetwake::command::Command;
 use jetwake::event::{Event, Opened};
 use jetwake::ids::{GroupId, GroupName};
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use jetwake_sim::conformance::{DiskUnderTest, check};
 
 use super::rig::{Rig, Step};

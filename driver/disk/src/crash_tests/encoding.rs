@@ -4,7 +4,7 @@ use bytes::Bytes;
 use jetwake::command::{Place, StoreChange};
 use jetwake::event::StoreMark;
 use jetwake::ids::Sequence;
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use jetwake::wire::{ConfigureStream, StoreCompression};
 
 use super::rig::{Rig, Step, Workload};

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use jetwake::command::{Command, Place, StoreChange};
 use jetwake::event::StoreMark;
 use jetwake::ids::{Index, Sequence};
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use rustix::io::Errno;
 
 use super::rig::{Rig, Step, Workload};

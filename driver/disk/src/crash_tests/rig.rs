@@ -10,8 +10,8 @@ use jetwake::event::{Event, Opened, RecoveryStatus, StoreMark, TermAndVote};
 use jetwake::ids::{
     ByteCount, GroupId, GroupName, Index, LoadId, Sequence, StoreId, Term, WriteId,
 };
+use jetwake::internals::Random;
 use jetwake::memory::{self, MemoryDisk};
-use jetwake::random::Random;
 use jetwake::wire::StorageType;
 
 use crate::DiskError;

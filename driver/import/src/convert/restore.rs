@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jetwake::command::Message;
-use jetwake::stream::{RESTORE_CREATED, RESTORE_PEERS};
+use jetwake::internals::stream::{RESTORE_CREATED, RESTORE_PEERS};
 use jetwake::wire::{BackupWriter, GoTime, StreamConfig, StreamInfoState};
 use jetwake_disk::check::SettledReplica;
 use serde_json::json;

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use jetwake::stream::header_field;
+use jetwake::internals::stream::header_field;
 use jetwake::wire::StreamConfig;
 use jetwake::wire::file_store::Record;
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use jetwake::stream::header_field;
+use jetwake::internals::stream::header_field;
 use jetwake::wire::file_store::{Cursor, Record};
 use jetwake::wire::{StreamConfig, StreamSource};
 

@@ -4,7 +4,7 @@
 //! Upstream: `applyStreamEntries` in `server/jetstream_cluster.go`.
 
 use jetwake::ids::Sequence;
-use jetwake::stream::header_field;
+use jetwake::internals::stream::header_field;
 use jetwake::subject_transform::Transform;
 use jetwake::wire::file_store::Record;
 use jetwake::wire::{

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::mem::take;
 use std::time::Duration;
 
-use jetwake::node::names::META_GROUP;
+use jetwake::internals::names::META_GROUP;
 use serde::Serialize;
 use tokio::time::Instant;
 

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jetwake::Time;
+use jetwake::internals::names::{Kind, Names};
 use jetwake::node::Node;
-use jetwake::node::names::{Kind, Names};
 use jetwake::status::Health;
 use jetwake::wire::{GoTime, RaftGroup};
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,7 @@ mod call;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use jetwake::node::formation::{Formation, Roster, Route, TICK};
+use jetwake::internals::formation::{Formation, Roster, Route, TICK};
 use jetwake::time::Time;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;

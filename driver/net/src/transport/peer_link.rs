@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jetwake::ids::PeerId;
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;

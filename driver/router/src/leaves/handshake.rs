@@ -3,7 +3,7 @@
 //! The accepting side sends `INFO`, and the dialling side `CONNECT`. A second `INFO` confirms the login, and
 //! names the account and the permissions. Both sides decline compression.
 
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use serde_json::{Value, json};
 
 use super::Leaf;

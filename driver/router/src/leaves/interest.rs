@@ -1,6 +1,6 @@
 //! The subscribers that another cluster has behind a leaf connection of this cluster.
 
-use jetwake::random::Random;
+use jetwake::internals::Random;
 
 use crate::ConnectionId;
 

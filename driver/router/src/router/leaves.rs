@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use jetwake::Time;
-use jetwake::stream::header_field;
+use jetwake::internals::stream::header_field;
 
 use super::Router;
 use super::publish::too_long;

@@ -23,10 +23,7 @@ pub(crate) struct Shadows {
 }
 
 /// The other two members of the triples that begin with an entry.
-fn of(
-    set: &BTreeSet<(usize, usize, usize)>,
-    entry: usize,
-) -> impl Iterator<Item = (usize, usize)> {
+fn of(set: &BTreeSet<(usize, usize, usize)>, entry: usize) -> impl Iterator<Item = (usize, usize)> {
     let range = set.range((entry, 0, 0)..(entry + 1, 0, 0));
     range.map(|(_, import, other)| (*import, *other))
 }

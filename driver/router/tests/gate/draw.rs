@@ -1,6 +1,6 @@
 //! Draws a configuration and its steps from a seed. There are few subjects, so that the rules often meet.
 
-use jetwake::random::Random;
+use jetwake::internals::Random;
 
 use crate::model::{Model, Request, State};
 use crate::scenario::*;

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use jetwake::node::formation::Route;
+use jetwake::internals::formation::Route;
 use jetwake_net::transport::discovery::{CheckCertificate, Routing, own_address};
 use jetwake_net::transport::tls::{TlsFiles, can_be_certified};
 use jetwake_tokio::settings::ServerConfig;

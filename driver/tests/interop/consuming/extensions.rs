@@ -11,7 +11,7 @@ use async_nats::jetstream::AckKind;
 use async_nats::jetstream::consumer::pull;
 use futures_util::StreamExt;
 use futures_util::future::{join_all, select_all};
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use serde_json::json;
 use tokio::time::Instant;
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use async_nats::{Client, HeaderMap, Message, Request, StatusCode};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use jetwake::wire::AckSubject;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use async_nats::Client;
 use futures_util::future::select;
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use jetwake::wire::ConsumerState;
 use jetwake::wire::file_store::Checksum;
 use serde_json::json;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use rustix::process::Signal;
 
 use super::{Client, Servers, System, pick, run};

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, Read};
 
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use rustix::process::Signal;
 use serde_json::Value;
 

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use jetwake::subject::matches;
 use rustix::process::Signal;
 

@@ -1,7 +1,7 @@
 //! Draws a script from a seed. Nothing is drawn whose outcome depends on a race in nats-server, or
 //! is an intended difference; the comments name each such case.
 
-use jetwake::random::Random;
+use jetwake::internals::Random;
 use serde_json::{Value, json};
 
 use super::script::{Script, Step};

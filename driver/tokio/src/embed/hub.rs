@@ -6,8 +6,8 @@ use bytes::Bytes;
 use jetwake::command::{Command, Outcome, Relayed, Report, RequestError};
 use jetwake::event::{Address, Event, Query, Request, Routed, Task};
 use jetwake::ids::{GroupId, Index, PeerId, RequestId};
+use jetwake::internals::names::Names;
 use jetwake::node::Node;
-use jetwake::node::names::Names;
 use jetwake::time::Time;
 use tokio::sync::mpsc;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use jetwake::command::Leadership;
 use jetwake::ids::{GroupId, PeerId};
+use jetwake::internals::names::Names;
 use jetwake::node::Node;
-use jetwake::node::names::Names;
 use tokio::sync::watch;
 
 use super::machines::Machines;

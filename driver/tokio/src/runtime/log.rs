@@ -2,7 +2,7 @@
 
 use jetwake::command::{Conflict, Report, Role};
 use jetwake::ids::{GroupId, PeerId, Sequence, Term};
-use jetwake::node::names::{Kind, Named, Names};
+use jetwake::internals::names::{Kind, Named, Names};
 use jetwake::status::Unfit;
 
 use crate::LOG;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use jetwake::command::Destination;
 use jetwake::ids::PeerId;
-use jetwake::node::formation::TICK;
+use jetwake::internals::formation::TICK;
 use jetwake::subject::Subject;
 use jetwake::{Event, GroupId, Time};
 

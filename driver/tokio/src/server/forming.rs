@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use jetwake::event::Opened;
-use jetwake::node::formation::{Card, Formation};
+use jetwake::internals::formation::{Card, Formation};
 
 use crate::disk::{DiskError, roster};
 use crate::randomness;

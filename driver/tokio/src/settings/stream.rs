@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use jetwake::api::{check_stream, check_update};
-use jetwake::stream::check_config;
+use jetwake::internals::stream::check_config;
 use jetwake::wire::{StreamConfig, SubjectTransform};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};

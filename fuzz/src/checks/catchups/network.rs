@@ -2,7 +2,7 @@
 
 use jetwake::event::{Damage, Failure};
 use jetwake::ids::GroupId;
-use jetwake::random::Random;
+use jetwake::internals::Random;
 
 use super::*;
 

@@ -19,8 +19,8 @@ use crate::cluster::info_request::{consumer_info_subject, info_subject};
 use crate::cluster::levels::add_version;
 use crate::ids::RequestId;
 use crate::internal::api_json::refusal;
+use crate::internal::sorted::SortedMap;
 use crate::limits::Limits;
-use crate::sorted::SortedMap;
 use crate::subject::Subject;
 use crate::time::{Duration, Time};
 use crate::wire::{

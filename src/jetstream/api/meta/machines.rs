@@ -7,12 +7,12 @@ use alloc::string::String;
 use bytes::Bytes;
 
 use super::proposals::{ApiChange, decide};
-use crate::context::Context;
 use crate::event::{GroupChange, GroupPlacement};
 use crate::exchange::Findings;
 use crate::groups::group::Group;
 use crate::groups::machines::key;
 use crate::ids::RequestId;
+use crate::internal::context::Context;
 use crate::jetstream::api::request::ApiRequest;
 use crate::machine::{ACCOUNT, check_name, kind_tag};
 use crate::wire::{ApiError, ClientInfo, Placement, StreamConfig};

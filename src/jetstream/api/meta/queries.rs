@@ -20,10 +20,10 @@ use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::groups::meta_host::MetaHost;
 use crate::ids::RequestId;
+use crate::internal::outbox::Outbox;
+use crate::internal::sorted::{SortedMap, sort_by_key};
 use crate::jetstream::api::request::{ApiRequest, Part};
 use crate::options::ConfiguredStream;
-use crate::outbox::Outbox;
-use crate::sorted::{SortedMap, sort_by_key};
 use crate::subject::{Subject, collide, info_reply_subject};
 use crate::time::Time;
 use crate::wire::{

@@ -12,15 +12,15 @@ use alloc::vec::Vec;
 
 use crate::cluster::meta::Meta;
 use crate::cluster::proposal::Decided;
-use crate::context::Context;
 use crate::exchange::{RestoreChange, RestoreStep, ToShard};
 use crate::groups::group::Group;
 use crate::groups::meta_host::MetaHost;
 use crate::ids::RequestId;
+use crate::internal::context::Context;
+use crate::internal::random::Random;
 use crate::jetstream::api::request::ApiRequest;
 use crate::jetstream::api::rules::consumer_request::Action;
 use crate::jetstream::api::rules::requests::Asked;
-use crate::random::Random;
 use crate::stream::{
     ANCESTORS, COPIED_UNTIL, RESTORE_CREATED, RESTORE_MARK, RESTORE_POSITIONS, RESTORE_SCHEDULES,
 };

@@ -16,8 +16,8 @@ use crate::cluster::levels::{keep_consumer_level, note_consumer_level};
 use crate::cluster::placement::preferred;
 use crate::cluster::servers::Servers;
 use crate::ids::PeerId;
-use crate::random::Random;
-use crate::sorted::sort_by_key;
+use crate::internal::random::Random;
+use crate::internal::sorted::sort_by_key;
 use crate::wire::{
     AckPolicy, ApiError, ClientInfo, ConsumerAssignment, ConsumerConfig, DeliverPolicy, GoTime,
     RaftGroup, RetentionPolicy, StreamAssignment, StreamConfig,

@@ -11,7 +11,7 @@ use crate::cluster::levels::note_stream_level;
 use crate::cluster::placement::{Wanted, select_peers};
 use crate::config::ConsumerBounds;
 use crate::ids::PeerId;
-use crate::random::Random;
+use crate::internal::random::Random;
 use crate::subject::sync_subject_for_stream;
 use crate::wire::{ApiError, ConsumerAssignment, RaftGroup, StreamAssignment, StreamConfig};
 

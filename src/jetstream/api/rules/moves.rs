@@ -16,7 +16,7 @@ use crate::cluster::consumer_group::wanted_peers;
 use crate::cluster::placement::has_tag;
 use crate::cluster::servers::Servers;
 use crate::ids::PeerId;
-use crate::random::Random;
+use crate::internal::random::Random;
 use crate::wire::{ApiError, ConsumerAssignment, Placement, RaftGroup, StreamAssignment};
 
 /// The member of a group with this id, or else the server with this name.

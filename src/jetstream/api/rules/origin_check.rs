@@ -10,7 +10,7 @@ use super::stream_check::{ensure, invalid, is_valid_name};
 use crate::cluster::assignments::StreamKey;
 use crate::cluster::configs::is_reserved;
 use crate::cluster::inflight::Foresight;
-use crate::sorted::SortedSet;
+use crate::internal::sorted::SortedSet;
 use crate::subject::{collide, is_subset, is_valid_filter, is_valid_publish};
 use crate::subject_transform::{Transform, TransformError};
 use crate::wire::{ApiError, SourceConsumer, StreamConfig, StreamSource};

@@ -14,8 +14,8 @@ use crate::cluster::meta::Meta;
 pub(crate) use crate::cluster::proposal::{Decided, Waiting};
 use crate::cluster::servers::Servers;
 use crate::ids::{PeerId, RequestId};
+use crate::internal::random::Random;
 use crate::jetstream::api::request::ApiRequest;
-use crate::random::Random;
 use crate::wire::{
     ApiError, ClientInfo, ConsumerAssignment, ConsumerChange, GoTime, Placement, StreamAssignment,
     StreamChange, StreamConfig,

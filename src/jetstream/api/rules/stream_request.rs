@@ -20,8 +20,8 @@ use crate::cluster::placement::OVER_BUDGET;
 use crate::cluster::placement::{Field, Wanted, preferred, select_peers};
 use crate::cluster::servers::Servers;
 use crate::ids::PeerId;
-use crate::random::Random;
-use crate::sorted::sort_by_key;
+use crate::internal::random::Random;
+use crate::internal::sorted::sort_by_key;
 use crate::subject::sync_subject_for_stream;
 use crate::wire::{
     ApiError, ClientInfo, ConsumerAssignment, GoTime, RaftGroup, StorageType, StreamAssignment,

@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::{CatchupError, Follower, Outcome, Step, TRIES, Wanted};
 use crate::canary::inject_bug;
-use crate::context::Context;
 use crate::ids::PeerId;
+use crate::internal::context::Context;
 use crate::internal::resend::Part;
 use crate::stream::catchup::cancel::Stopped;
 use crate::stream::catchup::response::{Arrival, Break, Obstacle};

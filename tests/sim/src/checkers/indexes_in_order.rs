@@ -87,7 +87,7 @@ impl Rule for IndexesInOrder {
 mod tests {
     use super::super::stage::Stage;
     use super::*;
-    use jetwake::raft::{Position, Status};
+    use jetwake::status::{Position, Status};
 
     fn status(term: u64, applied: u64, commit: u64, last: u64) -> Status {
         let mut status = Status::default();

@@ -67,7 +67,7 @@ fn named(machine: Machine, group: GroupId, index: Index, scene: &Scene<'_>) -> O
 #[cfg(test)]
 mod tests {
     use jetwake::command::Role;
-    use jetwake::raft::Status;
+    use jetwake::status::Status;
 
     use super::super::stage::{Stage, append, record, removal, snapshot_with, truncate};
     use super::*;

@@ -51,7 +51,7 @@ mod tests {
     use super::super::stage::Stage;
     use super::*;
     use jetwake::ids::ByteCount;
-    use jetwake::raft::Status;
+    use jetwake::status::Status;
 
     fn status(cached: u64, held: u64) -> Status {
         let mut status = Status::default();

@@ -10,7 +10,7 @@ use jetwake::command::{Command, LogChange, Report, Role};
 use jetwake::event::Opened;
 use jetwake::ids::{GroupId, GroupName, Index, PeerId, Term};
 use jetwake::limits::Limits;
-use jetwake::raft::Status;
+use jetwake::status::Status;
 use jetwake::subject::Subject;
 use jetwake::time::Time;
 use rustc_hash::FxBuildHasher;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use jetwake::command::{Command, Destination, LogChange, Place, Report, Role, StoreChange};
 use jetwake::event::{Opened, StoreMark, TermAndVote};
 use jetwake::ids::{GroupId, Index, PeerId, Sequence, StoreId, Term, WriteId};
-use jetwake::raft::Status;
+use jetwake::status::Status;
 use jetwake::subject::Subject;
 use jetwake::time::Time;
 

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use jetwake::ids::Index;
+use jetwake::internals::addresses::Addresses;
 use jetwake::machine::{Directory, StateMachine};
-use jetwake::node::addresses::Addresses;
 
 use crate::dice::{Dice, PerMillion};
 use crate::network::Machine;

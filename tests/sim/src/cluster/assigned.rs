@@ -3,12 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jetwake::cluster::assignments::Assignments;
-use jetwake::cluster::consumer_group::wanted_peers;
 use jetwake::command::Role;
 use jetwake::config::GroupKind;
 use jetwake::event::Event;
 use jetwake::ids::{GroupId, GroupName, Index, PeerId};
+use jetwake::internals::cluster::{Assignments, wanted_peers};
 use jetwake::time::Duration;
 use jetwake::wire::{ConsumerAssignment, MetaSnapshot, RaftGroup, StorageType, StreamAssignment};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use jetwake::config::GroupKind;
 use jetwake::event::RecoveryStatus;
 use jetwake::ids::{GroupId, Index};
-use jetwake::raft::Status;
+use jetwake::status::Status;
 
 use super::Cluster;
 use super::losses::Harm;

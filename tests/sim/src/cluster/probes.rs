@@ -3,8 +3,8 @@
 //! Invariant: these checks give no node an event.
 
 use jetwake::event::Request;
-use jetwake::node::health::Checkup;
-use jetwake::node::requests::route;
+use jetwake::internals::health::Checkup;
+use jetwake::internals::requests::route;
 use jetwake::status::Unfit;
 use jetwake::wire::ClientInfo;
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 //! The other rules hold meanwhile: a full account removes nothing, and its copies resume.
 
 use jetwake::event::{ClientEvent, Event};
-use jetwake::node::health::account_bytes;
+use jetwake::internals::health::account_bytes;
 use jetwake::options::{Quotas, Tier};
 use jetwake::time::Time;
 use jetwake::wire::{ClientInfo, StorageType};

@@ -1,8 +1,8 @@
 //! A late phase of a run: a stream is deleted and created again while its only server is cut off.
 
-use jetwake::cluster::assignments::StreamKey;
 use jetwake::event::Request;
 use jetwake::ids::GroupId;
+use jetwake::internals::cluster::StreamKey;
 use jetwake::time::Duration;
 use serde_json::json;
 

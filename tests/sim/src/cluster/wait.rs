@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use jetwake::ids::{GroupId, Index};
-use jetwake::raft::Catchup;
+use jetwake::status::Catchup;
 use jetwake::time::Duration;
 
 use super::{Cluster, POLL_INTERVAL};

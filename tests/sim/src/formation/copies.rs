@@ -1,7 +1,7 @@
 //! Starts copies of a server's data directory beside the live cluster.
 
 use jetwake::event::Opened;
-use jetwake::node::formation::{Card, Formation, Roster, Route, TICK};
+use jetwake::internals::formation::{Card, Formation, Roster, Route, TICK};
 
 use super::World;
 

@@ -6,8 +6,8 @@ use jetwake::command::{Command, Destination};
 use jetwake::config::{Config, GroupKind, MetaConfig};
 use jetwake::event::Event;
 use jetwake::ids::{PeerId, RequestId};
+use jetwake::internals::formation::{CONNECT_TIMEOUT, Card, Formation, Roster, TICK};
 use jetwake::node::Node;
-use jetwake::node::formation::{CONNECT_TIMEOUT, Card, Formation, Roster, TICK};
 use jetwake::time::Duration;
 
 use super::{META, Shape, World};

@@ -1,6 +1,6 @@
 //! The streams and consumers of a run, as the JSON that a client sends to create them.
 
-use jetwake::stream::UNCLAIMED_THROUGH;
+use jetwake::internals::stream::UNCLAIMED_THROUGH;
 use serde_json::{Value, json};
 
 use crate::dice::{Dice, PerMillion};

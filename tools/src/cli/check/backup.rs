@@ -9,8 +9,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use jetwake::command::Message;
-use jetwake::stream::UNCLAIMED_THROUGH;
-use jetwake::stream::index::message_size;
+use jetwake::internals::stream::{UNCLAIMED_THROUGH, message_size};
 use jetwake::wire::{
     BackupWriter, GoTime, RetentionPolicy, StorageType, StreamConfig, StreamInfoState,
 };

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use jetwake::node::formation::{CONNECT_TIMEOUT, Card, FOUND_NATS_SERVER};
+use jetwake::internals::formation::{CONNECT_TIMEOUT, Card, FOUND_NATS_SERVER};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;

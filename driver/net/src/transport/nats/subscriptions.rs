@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use jetwake::FilterTree;
+use jetwake::internals::FilterTree;
 
 use super::codec;
 use super::sender::abridged;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use jetwake::random::Random;
+use jetwake::internals::Random;
 
 use super::{At, Mesh, NOW};
 use crate::{Greeting, Identity, Limits, Remote, Router, User};
