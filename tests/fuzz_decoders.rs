@@ -87,7 +87,7 @@ fn faults(table: &str, mut unclaimed: Vec<String>) -> Vec<String> {
 #[test]
 fn every_decoder_has_a_fuzz_target() {
     let table = fs::read_to_string(format!("{ROOT}/fuzz/decoders.txt")).unwrap();
-    let faults = faults(&table, ["src", "driver", "tools"].map(scan).concat());
+    let faults = faults(&table, ["src", "driver", "server"].map(scan).concat());
     assert!(faults.is_empty(), "fuzz/decoders.txt:\n{}", faults.join("\n"));
 }
 

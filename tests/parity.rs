@@ -336,7 +336,7 @@ fn check_feature(row: &Row<'_>, sources: &Sources, faults: &mut Vec<String>) {
         faults.push(format!("row {}: item {item} is not in the source", row.id));
     }
     for test in
-        names(tests).filter(|test| !sources.test(test, &["src", "tests", "driver", "tools"]))
+        names(tests).filter(|test| !sources.test(test, &["src", "tests", "driver", "server"]))
     {
         faults.push(format!("row {}: test {test} is not in the source", row.id));
     }
@@ -393,7 +393,7 @@ static SOURCES: LazyLock<Sources> = LazyLock::new(Sources::read);
 impl Sources {
     fn read() -> Self {
         let mut files = Vec::new();
-        for folder in ["src", "tests", "driver", "tools"] {
+        for folder in ["src", "tests", "driver", "server"] {
             Self::read_folder(Path::new(folder), &mut files);
         }
         let mut tests = BTreeMap::<_, Vec<_>>::new();

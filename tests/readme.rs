@@ -61,7 +61,7 @@ fn every_link_leads_somewhere_and_the_book_has_every_page() {
 #[test]
 fn the_tests_behind_the_guarantees_exist() {
     let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
-    let sources = ["tests", "driver"].iter().flat_map(|dir| files(&root.join(dir), "rs"));
+    let sources = ["tests", "driver", "server"].iter().flat_map(|dir| files(&root.join(dir), "rs"));
     let sources: String = sources.map(|path| fs::read_to_string(path).unwrap()).collect();
     let rows = prose(&root.join("docs/guarantees.md"));
     let cells = rows.iter().filter_map(|row| row.strip_suffix("` |")?.rsplit_once("| `"));

@@ -1,10 +1,10 @@
 //! The frames and cookies of WebSocket clients, and the names of users and certificates.
 
-#[path = "../../driver/serve/src/websocket/cookies.rs"]
+#[path = "../../server/serve/src/websocket/cookies.rs"]
 mod cookies;
-#[path = "../../driver/serve/src/websocket/frames.rs"]
+#[path = "../../server/serve/src/websocket/frames.rs"]
 mod frames;
-#[path = "../../driver/serve/src/tls/names.rs"]
+#[path = "../../server/serve/src/tls/names.rs"]
 mod names;
 
 use tungstenite::protocol::{Message, Role, WebSocket, WebSocketConfig};

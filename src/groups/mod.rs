@@ -75,7 +75,6 @@ use self::timers::Timers;
 use self::view::View;
 use crate::canary::inject_bug;
 use crate::command::Answer;
-use crate::common::Common;
 use crate::config::{Config, GroupKind};
 use crate::consumer::Consumer;
 use crate::exchange::ToCoordinator;

@@ -8,7 +8,6 @@ use alloc::vec::Vec;
 
 use self::arrivals::{Arrivals, MARGIN, near_limits};
 use self::tiers::Tiers;
-use crate::common::Common;
 use crate::ids::GroupId;
 use crate::internal::common::Common;
 use crate::internal::sorted::{SortedMap, SortedSet};

@@ -28,8 +28,6 @@ mod cache;
 pub mod check;
 mod chore;
 mod codec;
-#[cfg(feature = "format-2")]
-mod compat;
 #[cfg(test)]
 mod crash_tests;
 mod data_dir;
@@ -46,6 +44,8 @@ mod index;
 mod keys;
 mod lone_commit;
 mod memory_lane;
+#[cfg(feature = "format-2")]
+mod migrate;
 mod outage;
 mod pages;
 mod parity;
@@ -339,7 +339,7 @@ impl Disk {
             |cipher| -> Arc<dyn Volume> { Arc::new(Directory::new(segments.clone(), cipher)) };
         #[cfg(feature = "format-2")]
         if data_dir::is_legacy(dir.path())? {
-            compat::convert(&dir, &volume(None), groups)?;
+            migrate::convert(&dir, &volume(None), groups)?;
         }
         dir.set_format(key.as_ref())?;
         let volume = volume(key.as_ref().map(DataKey::cipher));

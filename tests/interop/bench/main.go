@@ -1,6 +1,6 @@
 // Bench measures jetwake beside nats-server with the same nats.go client, and prints a table of
 // medians. Every run starts a new cluster of three on loopback, and the systems take turns.
-// benches/jetstream.sh builds the programs and runs it. It reads /proc, so it needs Linux.
+// tests/benches/jetstream.sh builds the programs and runs it. It reads /proc, so it needs Linux.
 package main
 
 import (

@@ -1,4 +1,4 @@
-<!-- Lists the libraries of Kafka's broker and tools. benches/jetstream.sh downloads them. -->
+<!-- Lists the libraries of Kafka's broker and tools. tests/benches/jetstream.sh downloads them. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>jetwake</groupId>

@@ -7,7 +7,7 @@
 # Usage: jetstream.sh [--tables | --headline | --kafka] [-list] [-threads] [-counts] [-baseline PROGRAM]
 #     [-run REGEXP] [-systems REGEXP] [-runs 3] [-scale 1] [-dir DIR] [-fsync 2ms] [-round-trip 1ms]
 set -euo pipefail
-root=$(cd "$(dirname "$0")/.." && pwd)
+root=$(cd "$(dirname "$0")/../.." && pwd)
 target=${CARGO_TARGET_DIR:-$root/target}
 out=$target/bench-jetstream
 mkdir -p "$out/data"

@@ -1,5 +1,5 @@
 //! Three nodes of this project whose messages arrive at once and whose writes are durable at once.
-//! `benches/raft.rs` measures them too.
+//! `tests/benches/raft.rs` measures them too.
 
 use std::collections::VecDeque;
 

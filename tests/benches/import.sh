@@ -1,7 +1,7 @@
 #!/bin/bash
 # Times an import against a backup from nats-server and a restore into jetwake, on the same stream.
 #
-#   bash benches/import.sh [MESSAGES [BYTES]]
+#   bash tests/benches/import.sh [MESSAGES [BYTES]]
 #
 # jetwake, nats-server, nats and python3 must be on the PATH.
 set -euo pipefail

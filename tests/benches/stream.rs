@@ -11,7 +11,7 @@ use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, 
 use jetwake::ids::{Index, RequestId, Sequence};
 use jetwake::wire::{EntryKind, StreamConfig, StreamMessageView};
 
-#[path = "../tests/memory/catchup_scale/replica.rs"]
+#[path = "../memory/catchup_scale/replica.rs"]
 mod replica;
 
 use replica::{

@@ -1,6 +1,6 @@
 //! Prints the commits per second of three complete nodes, for jetwake's handles and for openraft.
 //!
-//! Run it with `cargo bench --manifest-path benches/peers/Cargo.toml --bench services`. The clients run
+//! Run it with `cargo bench --manifest-path tests/benches/peers/Cargo.toml --bench services`. The clients run
 //! in the leader's process, and each waits for one entry of 128 B to be applied before it sends the next.
 //! `TMPDIR` selects the disk.
 

@@ -1,6 +1,6 @@
 //! Prints the entries per second that three nodes commit in memory, for jetwake and other libraries.
 //!
-//! Run it with `cargo bench --manifest-path benches/peers/Cargo.toml --bench commits`. The libraries
+//! Run it with `cargo bench --manifest-path tests/benches/peers/Cargo.toml --bench commits`. The libraries
 //! take turns and are measured in thread time, so that other load on the machine affects them alike.
 
 use std::hint::black_box;

@@ -1,6 +1,6 @@
 //! How many instructions the busiest formats cost, each with a limit: above it the run fails.
 //!
-//! `cargo bench --manifest-path benches/instructions/Cargo.toml`, with valgrind and
+//! `cargo bench --manifest-path tests/benches/instructions/Cargo.toml`, with valgrind and
 //! `gungraun-runner` of the library's version installed. Counts hardly depend on the machine; a
 //! limit is a tenth to a fifth above what was counted when it was set, so that another compiler or
 //! libc does not pass it, and a copy or an allocation more does.
