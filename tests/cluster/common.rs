@@ -116,3 +116,8 @@ pub(crate) fn snapshot_all(cluster: &mut Cluster, time: Duration) {
     cluster.machines().into_iter().for_each(|machine| cluster.snapshot(machine, GROUP));
     cluster.run_for(time);
 }
+
+/// Drops every request for a stream's messages.
+pub(crate) fn mute_stream_catchups(cluster: &mut Cluster) {
+    cluster.network_mut().muted.push("$JSC.SYNC.".into());
+}

@@ -53,7 +53,9 @@ fn plain_groups_repair_what_goes_bad_on_a_follower() {
     for (seed, rot) in (0..).zip(spoilt) {
         let mut cluster = busy(100 + seed, Setup::plain(3));
         follower_is_repaired(&mut cluster, rot);
-        assert_eq!(cluster.coverage().get("members impaired"), 1, "{rot:?}");
+        // With a corrupt record, it reports again when it gives up the records after that one.
+        let reports = 1 + u64::from(matches!(rot, Rot::Record | Rot::Misdirected));
+        assert_eq!(cluster.coverage().get("members impaired"), reports, "{rot:?}");
         assert_eq!(cluster.coverage().get("members repaired"), 1, "{rot:?}");
     }
 }
@@ -94,6 +96,9 @@ fn assigned(seed: u64) -> Cluster {
     let interval = milliseconds(100);
     cluster.add_client(ClientPlan { interval, administers: Some(plan), ..ClientPlan::default() });
     cluster.run_for(seconds(5));
+    cluster.wait("every stream has a message", seconds(20), |cluster| {
+        (1..=3).all(|group| cluster.history(GroupId(group)).acknowledged_count() > 0)
+    });
     cluster
 }
 
@@ -183,7 +188,10 @@ fn messages_are_mended(cluster: &mut Cluster, rot: Rot) {
 #[test]
 fn report_7549_bits_flip_in_messages() {
     for (seed, rot) in (605..).zip([Rot::Messages, Rot::MessageTable]) {
-        messages_are_mended(&mut busy(seed, Setup::stream(5)), rot);
+        // Without a snapshot, no message is synced. They must outlast the crash to go bad.
+        let mut setup = Setup::stream(5);
+        setup.disk.crash_keeps = Some(usize::MAX);
+        messages_are_mended(&mut busy(seed, setup), rot);
     }
     for (seed, rot) in (650..).zip([Rot::Messages, Rot::MessageTable, Rot::StoreMissing]) {
         messages_are_mended(&mut compacted(seed, Setup::stream(3)), rot);
@@ -304,7 +312,7 @@ fn a_log_outlasts_a_newer_snapshot_while_its_member_catches_up() {
     cluster.settle_soundly();
 }
 
-/// Two of three lost data: they elect no leader, and report that, until the third is back.
+/// Two of three lost their logs: they elect no leader, and report that, until the third is back.
 #[test]
 fn a_quorum_of_impaired_members_waits_for_one_that_is_whole() {
     let mut cluster = busy(500, Setup::plain(3));
@@ -312,7 +320,7 @@ fn a_quorum_of_impaired_members_waits_for_one_that_is_whole() {
     let leader = cluster.wait_for_leader(GROUP);
     cluster.machines().into_iter().for_each(|machine| cluster.crash(machine));
     for follower in &followers {
-        assert!(cluster.spoil(*follower, GROUP, Rot::Record));
+        assert!(cluster.spoil(*follower, GROUP, Rot::LogMissing));
         cluster.restart(*follower);
     }
     cluster.run_for(seconds(5));

@@ -14,9 +14,13 @@ const REST: Duration = Duration::from_secs(2);
 fn busy_cluster(seed: u64, machines: usize) -> Cluster {
     let mut setup = quick(Setup::stream(machines));
     setup.timers.comparison_rest = REST;
-    let mut cluster =
-        with_client(seed, setup, ClientPlan { deletes: 50_000, purges: 2_000, ..busy_client() });
-    cluster.run_for(seconds(3));
+    let deleting = ClientPlan { deletes: 50_000, ..busy_client() };
+    let mut cluster = with_client(seed, setup, ClientPlan { purges: 2_000, ..deleting.clone() });
+    cluster.run_for(seconds(2));
+    // A later purge would remove the falsified message before a comparison finds it.
+    cluster.stop_clients();
+    cluster.add_client(deleting);
+    cluster.run_for(seconds(1));
     cluster
 }
 
@@ -64,7 +68,9 @@ fn a_diverged_leader_hands_over_and_repairs_itself() {
 /// Such a member may get it from the one whose message is false, and then the majority is wrong.
 #[test]
 fn nothing_is_falsified_that_a_crash_takes_from_another_member() {
-    let mut cluster = busy_cluster(20, 3);
+    // A delete would make the members compact their logs, and so sync their messages.
+    let mut cluster = with_client(20, quick(Setup::stream(3)), busy_client());
+    cluster.run_for(seconds(3));
     let follower = cluster.followers(GROUP)[0];
     assert!(!falsifies(&mut cluster, follower), "the others have their messages in memory alone");
     snapshot_all(&mut cluster, milliseconds(100));

@@ -14,7 +14,7 @@ use jetwake_sim::{Change, ClientPlan, Cluster, Machine, Setup};
 
 use crate::common::{
     GROUP, N1, N2, N3, N4, acknowledged, acknowledged_in, busy_client, info, led, milliseconds,
-    peer, publish, quick, seconds, snapshot_all, status,
+    mute_stream_catchups, peer, publish, quick, seconds, snapshot_all, status,
 };
 
 const N5: Machine = Machine(4);
@@ -605,7 +605,7 @@ fn a_single_server_does_not_depend_on_a_second_before_that_has_the_messages() {
     cluster.snapshot(N1, GROUP);
     cluster.run_for(milliseconds(300));
     // It gets the log, and no message that only the snapshot counts.
-    cluster.network_mut().muted.push("$JSC.".into());
+    mute_stream_catchups(&mut cluster);
     cluster.change_membership(GROUP, Change::Add(N2));
     cluster.run_for(milliseconds(500));
     assert!(status(&cluster, N2).last.index > Index::ZERO, "it has the log");
@@ -630,7 +630,7 @@ fn defect_43_the_remaining_member_fetches_missing_messages_from_the_leaving_one(
     cluster.snapshot(N1, GROUP);
     cluster.run_for(milliseconds(300));
     // No catchup of a stream gets anywhere for now.
-    cluster.network_mut().muted.push("$JSC.".into());
+    mute_stream_catchups(&mut cluster);
     cluster.restart(N2);
     cluster.change_members(GROUP, Change::Remove(N3));
     cluster.run_for(seconds(1));

@@ -153,6 +153,7 @@ fn a_log_that_is_compacted_in_the_middle_of_a_catchup_is_replaced_by_the_snapsho
     let mut cluster = with_client(12, setup, busy_client());
     cluster.run_for(seconds(1));
     let follower = cluster.followers(GROUP)[0];
+    cluster.disk_mut(follower).slowness = 10;
     crash_for(&mut cluster, follower, seconds(4));
     cluster.wait("the catchup is under way", seconds(2), |cluster| {
         let node = cluster.process(follower).node.as_ref();

@@ -88,7 +88,7 @@ fn plain_groups_keep_every_rule() {
 fn streams_keep_every_rule() {
     let options = of(Groups::Stream);
     // Earlier seeds see everything but messages that end by themselves.
-    let coverage = play_from(61, "streams_keep_every_rule", &options, run);
+    let coverage = play_from(81, "streams_keep_every_rule", &options, run);
     assert_covers(
         &coverage,
         &[

@@ -13,7 +13,9 @@ use jetwake_sim::workload::quick_timers;
 use jetwake_sim::{Change, ClientPlan, Cluster, Machine, Setup};
 use serde_json::{Value, json};
 
-use crate::common::{GROUP, N1, N2, N3, N4, acknowledged, info, publish, quick};
+use crate::common::{
+    GROUP, N1, N2, N3, N4, acknowledged, info, mute_stream_catchups, publish, quick,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -170,7 +172,7 @@ fn a_jetwake_node_is_never_admitted_without_its_messages() {
         cluster.snapshot(N1, GROUP);
         cluster.run_for(SECOND);
         // It receives the log, but none of the messages that the snapshot stands for.
-        cluster.network_mut().muted.push("$JSC.".into());
+        mute_stream_catchups(&mut cluster);
         let request = cluster.change_membership(GROUP, Change::Add(joiner)).expect("a leader");
         let timers = quick_timers();
         cluster.run_for((timers.catchup_silence + timers.lost_quorum) * 2);

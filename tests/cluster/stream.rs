@@ -14,7 +14,8 @@ use jetwake_sim::{Change, ClientPlan, Cluster, Machine, Setup};
 
 use crate::common::{
     GROUP, N1, N2, N3, acknowledged, busy_client, call, crash_all_for, crash_for, led,
-    milliseconds, node, peer, publish, quick, seconds, snapshot_all, with_client,
+    milliseconds, mute_stream_catchups, node, peer, publish, quick, seconds, snapshot_all,
+    with_client,
 };
 
 fn setup() -> Setup {
@@ -111,14 +112,13 @@ fn a_disk_that_is_full_in_a_catchup_frees_what_its_server_holds_at_once() {
     let mut cluster = busy_cluster(12, with_window(4));
     let follower = leave_behind(&mut cluster);
     let step = milliseconds(1);
-    while !lacks_messages(&cluster, follower) {
-        cluster.run_for(step);
-    }
     let held = |cluster: &Cluster| {
         let leader = cluster.leader(GROUP).expect("one leads");
         node(cluster, leader).catchup_bytes()
     };
-    assert!(held(&cluster) > 0);
+    cluster.wait("the leader serves the catchup", seconds(5), |cluster| {
+        lacks_messages(cluster, follower) && held(cluster) > 0
+    });
     cluster.disk_mut(follower).full = true;
     let full = cluster.now();
     while !cluster.stands_aside(follower) {
@@ -352,7 +352,7 @@ fn missing_messages_are_fetched_from_a_member_that_cannot_be_elected() {
     let mut cluster = busy_cluster(65, setup);
     let leader = cluster.wait_for_leader(GROUP);
     // No catchup of a stream gets anywhere for now.
-    cluster.network_mut().muted.push("$JSC.".into());
+    mute_stream_catchups(&mut cluster);
     for follower in cluster.followers(GROUP) {
         cluster.crash(follower);
         cluster.run_for(seconds(1));
@@ -390,7 +390,7 @@ fn a_member_that_was_restarted_serves_what_the_asker_knows_to_be_committed() {
     cluster.run_for(seconds(1));
     cluster.snapshot(leader, GROUP);
     cluster.run_for(milliseconds(100));
-    cluster.network_mut().muted.push("$JSC.".into());
+    mute_stream_catchups(&mut cluster);
     cluster.restart(behind);
     cluster.run_for(seconds(1));
     assert_eq!(cluster.coverage().get("snapshots installed"), 1);

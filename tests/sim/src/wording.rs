@@ -12,6 +12,7 @@ use jetwake::event::{RecoveryStatus, Request, StoreMark};
 use jetwake::ids::{Index, PeerId, Sequence, Term};
 use jetwake::limits::Limits;
 use jetwake::subject::{Kind as SubjectKind, Subject};
+use jetwake::wire::control::{Channel, Control, SleepChange};
 use jetwake::wire::resend::Resend;
 use jetwake::wire::{
     AppendEntry, AppendResponse, CatchupState, Comparison, ComparisonMessage, Entry, EntryKind,
@@ -28,6 +29,14 @@ use crate::records;
 const ENTRIES: usize = 4;
 /// The maximum number of bytes of a text to show.
 const TEXT: usize = 24;
+/// The start of the call with which a server asks for a group's log, without a vote.
+const LEARN: &[u8] = b"jetwake call 1\x02";
+/// The subjects of [`MessageKind::Background`] other than the pulses', and their descriptions.
+const BACKGROUND: [(&str, &str); 3] = [
+    ("$JSC.GENERATION.", "compares generations"),
+    ("$JSC.RECOVERY.", "compares the replicas of a group without a leader"),
+    ("$JSC.SETTINGS.", "compares settings"),
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MessageKind {
@@ -41,6 +50,8 @@ pub enum MessageKind {
     LogCatchup,
     /// A request, message or ack of a stream catchup.
     StreamCatchup,
+    /// A pulse without news, or a comparison of generations, settings or leaderless replicas.
+    Background,
     Other,
 }
 
@@ -80,7 +91,16 @@ pub fn message(subject: &Subject, payload: &Bytes, asks: bool, heard_in: Option<
         Some(SubjectKind::SyncReply(_)) if Comparison::is_one(payload) => comparison(payload),
         Some(SubjectKind::SyncReply(_)) => sync_message(payload),
         Some(SubjectKind::SyncAck { bytes, .. }) => Some(sync_ack(bytes, payload)),
-        _ => None,
+        Some(SubjectKind::RemovePeer(_)) if payload.starts_with(LEARN) => Some(Said {
+            kind: MessageKind::Other,
+            term: None,
+            words: "asks any leader for the log".into(),
+        }),
+        _ if is_pulse(subject) => pulse(payload),
+        _ => BACKGROUND
+            .iter()
+            .find(|(prefix, _)| subject.as_bytes().starts_with(prefix.as_bytes()))
+            .map(|(_, words)| background(words)),
     };
     said.unwrap_or_else(|| Said {
         kind: MessageKind::Other,
@@ -91,6 +111,32 @@ pub fn message(subject: &Subject, payload: &Bytes, asks: bool, heard_in: Option<
 
 fn said(kind: MessageKind, term: Term, words: String) -> Option<Said> {
     Some(Said { kind, term: Some(term), words })
+}
+
+pub(crate) fn is_pulse(subject: &Subject) -> bool {
+    Channel::of(subject.as_bytes()) == Some(Channel::Pulse)
+}
+
+fn background(words: &str) -> Said {
+    Said { kind: MessageKind::Background, term: None, words: words.into() }
+}
+
+fn pulse(payload: &Bytes) -> Option<Said> {
+    let control = Control::decode(Channel::Pulse, payload).ok()?;
+    let (Control::Pulse(_, pulse) | Control::Vitals(_, pulse, _)) = control else { return None };
+    if pulse.changes.is_empty() {
+        return Some(background("pulse"));
+    }
+    let change = |SleepChange { group, asleep_at }: &SleepChange| match *asleep_at {
+        Some((term, index)) => format!("{group} sleeps at {}", position(index, term)),
+        None => format!("{group} is awake"),
+    };
+    let changes: Vec<_> = pulse.changes.iter().map(change).collect();
+    Some(Said {
+        kind: MessageKind::Other,
+        term: None,
+        words: format!("pulse: {}", changes.join(", ")),
+    })
 }
 
 fn append_entry(payload: &Bytes) -> Option<Said> {
@@ -141,7 +187,10 @@ fn transfer(payload: &Bytes) -> Option<Said> {
 fn vote_request(payload: &Bytes) -> Option<Said> {
     let request = VoteRequest::decode(payload).ok()?;
     let last = position(request.last_index, request.last_term);
-    let words = format!("asks for a vote in term {}, with a log to {last}", request.term);
+    let words = match request.term {
+        Term::ZERO => "announces that it has started".into(),
+        term => format!("asks for a vote in term {term}, with a log to {last}"),
+    };
     said(MessageKind::VoteRequest, request.term, words)
 }
 
@@ -400,6 +449,7 @@ pub fn store_change(change: &StoreChange, mark: &StoreMark) -> Option<String> {
             let ranges: Vec<_> = ranges.iter().map(range).collect();
             Some(format!("removes {}, and begins at {}", ranges.join(", "), mark.first))
         }
+        StoreChange::Erase(sequence) => Some(format!("erases {sequence}")),
         StoreChange::Clear => Some("removes every message".into()),
         StoreChange::OnlyAdds(state) if CatchupState::is_one(state) => {
             Some("stores the state with which its catchup ended".into())
@@ -430,6 +480,9 @@ pub fn report(report: &Report) -> String {
         Report::CheckpointBegun { index } => format!("begins a snapshot through {index}"),
         Report::Impaired(impairment) => format!("is impaired: {impairment}"),
         Report::Repaired { last } => format!("is repaired, up to record {last}"),
+        Report::Fitness(Some(unfit)) => format!("is unfit: {unfit}"),
+        Report::Fitness(None) => "is fit again".into(),
+        Report::Stuck(_) => "reports that the group cannot elect a leader".into(),
         Report::Damaged(damaged) => format!("found damaged: {}", damaged.damage()),
         Report::Differs { first, last, wrong } if wrong.is_empty() => {
             format!("finds messages {first}..{last} to differ, without a majority")

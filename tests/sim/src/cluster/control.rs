@@ -22,8 +22,7 @@ use crate::story::Detail;
 use crate::wording;
 
 impl Cluster {
-    /// Restarts a machine with its own settings for
-    /// the first group, which must be a stream.
+    /// Restarts a machine with its own settings for the first group, which must be a stream.
     pub fn restart_with(&mut self, machine: Machine, settings: StreamConfig) {
         self.own_settings.insert(machine, settings);
         self.crash(machine);

@@ -97,8 +97,8 @@ pub struct Cluster {
     /// The kind of each group: first the configured groups, then the assigned ones.
     groups: Vec<GroupKind>,
     numbers: Numbers,
-    /// In a self-managed cluster, the machines whose settings for the first stream are not the setup's.
-    own_settings: BTreeMap<Machine, StreamConfig>,
+    /// The machines whose settings for the first stream are not the setup's.
+    own_settings: SortedMap<Machine, StreamConfig>,
     assigned: Assigned,
     now: Time,
     dice: Dice,

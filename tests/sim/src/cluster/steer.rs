@@ -2,30 +2,32 @@
 
 use jetwake::command::Role;
 use jetwake::ids::GroupId;
-use jetwake::node::Wake;
+use jetwake::limits::Timers;
 use jetwake::time::Duration;
 
 use super::{Cluster, Due};
 use crate::history::History;
 use crate::network::Machine;
+use crate::wording;
 
-/// The maximum number of other deadlines that may precede an election timeout.
-const DEADLINES: usize = 10;
+/// The maximum number of clock jumps before a campaign. A sleeping member must first miss its leader's
+/// pulses, one at each jump.
+const JUMPS: usize = 10;
 /// The maximum number of forced elections at the end of a script.
 const ELECTIONS: usize = 40;
 
 impl Cluster {
-    /// Whether any message, request, disk operation or apply is pending.
+    /// Whether any request, disk operation, apply or message other than a pulse is pending.
     pub fn in_flight(&self) -> bool {
-        self.agenda.any(|due| {
-            matches!(
-                due,
-                Due::Arrival(_)
-                    | Due::Disk { .. }
-                    | Due::Event { .. }
-                    | Due::Applied { .. }
-                    | Due::Request { .. }
-            )
+        self.agenda.any(|due| match due {
+            Due::Arrival(envelope) => !wording::is_pulse(&envelope.subject),
+            Due::Disk { .. }
+            | Due::Generations { .. }
+            | Due::Reopen { .. }
+            | Due::Event { .. }
+            | Due::Applied { .. }
+            | Due::Request { .. } => true,
+            _ => false,
         })
     }
 
@@ -41,35 +43,27 @@ impl Cluster {
         true
     }
 
-    /// Fires the election timer of a follower or candidate. Its clock jumps forward by whole
+    /// Makes a follower or candidate campaign. Its clock jumps past its election timeout by whole
     /// heartbeat intervals, so that later heartbeats keep their phase.
     ///
     /// # Errors
     /// The machine has no election timer.
-    pub fn campaign_now(&mut self, machine: Machine) -> Result<(), String> {
-        for _ in 0..DEADLINES {
-            let process = &self.processes[machine.0];
-            if !process.is_up() || process.paused {
-                return Err(format!("{machine} does not run"));
-            }
-            let Some(deadline) = process.deadline else {
-                return Err(format!("{machine} has no election timer"));
-            };
-            if deadline.why == Wake::Heartbeat {
-                return Err(format!("{machine} leads: its election timer does not run"));
-            }
-            let now = process.clock.shows(self.now);
-            let heartbeat = self.setup.timers.heartbeat;
-            let heartbeats = deadline.shown.since(now).as_nanos().div_ceil(heartbeat.as_nanos());
-            if heartbeats > 0 {
-                self.jump_clock(machine, heartbeat * u32::try_from(heartbeats).unwrap_or(u32::MAX));
-            }
+    pub fn campaign_now(&mut self, machine: Machine, group: GroupId) -> Result<(), String> {
+        let running = self.status(machine, group).filter(|_| !self.processes[machine.0].paused);
+        let before = running.ok_or_else(|| format!("{machine} does not run"))?;
+        if before.role == Some(Role::Leader) {
+            return Err(format!("{machine} leads: its election timer does not run"));
+        }
+        let Timers { heartbeat, election_max, .. } = self.setup.timers;
+        let heartbeats = election_max.as_nanos().div_ceil(heartbeat.as_nanos());
+        for _ in 0..JUMPS {
+            self.jump_clock(machine, heartbeat * u32::try_from(heartbeats).unwrap_or(u32::MAX));
             self.wake(machine);
-            if deadline.why == Wake::Election {
+            if self.status(machine, group).is_some_and(|status| status.term > before.term) {
                 return Ok(());
             }
         }
-        Err(format!("{machine} does not reach its election timer"))
+        Err(format!("{machine} has no election timer"))
     }
 
     /// Reports changes of connectivity to every process without the usual delay.
@@ -96,7 +90,7 @@ impl Cluster {
                 && let Some(best) = self.best_candidate(group)
             {
                 // A member without an election timer is the leader, or is about to be.
-                let _ = self.campaign_now(best);
+                let _ = self.campaign_now(best, group);
             }
         }
         self.settle();

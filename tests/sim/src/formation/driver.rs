@@ -70,8 +70,9 @@ impl World {
             return;
         }
         let (config, routes) = (self.config(at, Vec::new()), self.routes(at));
-        let (node, server) = (self.node(config), &mut self.servers[at]);
+        let (mut node, server) = (self.node(config), &mut self.servers[at]);
         server.disk.restart();
+        node.handle(self.now, Event::Generations(server.disk.generations()));
         let disk = server.disk.open(META, &node.config().groups[0].name);
         let (name, address) = (server.name.clone(), server.address.clone());
         let own = Card { name, address, process: self.dice.bits(), ..Card::default() };

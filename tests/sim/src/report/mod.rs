@@ -258,7 +258,7 @@ const fn message_class(kind: MessageKind) -> &'static str {
         MessageKind::Heartbeat => "heartbeat",
         MessageKind::Answer => "ack",
         MessageKind::LogCatchup | MessageKind::StreamCatchup => "catchup",
-        MessageKind::Other => "other",
+        MessageKind::Background | MessageKind::Other => "other",
     }
 }
 

@@ -1,5 +1,5 @@
 //! Formats the event log. Identical entries of several machines at one time share a line, and
-//! repeated heartbeats and acks are only counted.
+//! repeated heartbeats and acks are only counted. Background messages are omitted.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -124,7 +124,8 @@ fn clock(at: Time) -> String {
     format!("{:>4}.{:03}", millis / 1000, millis % 1000)
 }
 
-/// The line for an entry, or `None` if the command above it already says the same.
+/// The line for an entry, or `None` for a background message, or if the command above it already says
+/// the same.
 fn line(happening: &Happening) -> Option<Line> {
     let from: Vec<_> = happening.machine.into_iter().collect();
     let mut to = Vec::new();
@@ -141,6 +142,11 @@ fn line(happening: &Happening) -> Option<Line> {
         | Kind::Fault(_)
         | Kind::Missed { why: DOWN, .. }
         | Kind::Asked(_) => return None,
+        Kind::Sent { said, .. } | Kind::Missed { said, .. }
+            if said.kind == MessageKind::Background =>
+        {
+            return None;
+        }
         Kind::Reported(what) if what.starts_with("reads an empty") => return None,
         Kind::Reported(what) if what.starts_with("frees ") => return None,
         Kind::Catchup(phase) if phase.starts_with("requested the records after ") => return None,
@@ -217,6 +223,7 @@ impl Line {
         let names = |machines: &[Machine]| {
             let mut machines = machines.to_vec();
             machines.sort();
+            machines.dedup();
             wording::machines(&machines)
         };
         if self.to.is_empty() {

@@ -67,6 +67,8 @@ pub struct ClusterPlan {
     pub founders: usize,
     /// Whether the group is a stream, instead of a plain group.
     pub stream: bool,
+    /// Whether the group is run as if nats-servers were among its members.
+    pub shared: bool,
     pub seed: u64,
     /// Whether election timers fire after the default 4 to 9 seconds, and not only on `campaign`.
     pub own_timers: bool,
@@ -345,6 +347,7 @@ impl Words {
             machines,
             founders,
             stream: false,
+            shared: false,
             seed: self.named_number("seed")?.unwrap_or(1),
             own_timers: false,
             leader: self.named_machine("leader")?.filter(|leader| leader.0 < machines),
@@ -352,12 +355,13 @@ impl Words {
             part: self.named_number("part")?,
         };
         while !self.plain.as_slice().is_empty() {
-            match self.word("stream or own-timers")?.as_str() {
+            match self.word("stream, shared or own-timers")?.as_str() {
                 "stream" => plan.stream = true,
+                "shared" => plan.shared = true,
                 "own-timers" => plan.own_timers = true,
                 other => {
                     let found = Token::Word(other.into());
-                    return Err(self.wrong("stream or own-timers", Some(&found)));
+                    return Err(self.wrong("stream, shared or own-timers", Some(&found)));
                 }
             }
         }
@@ -465,7 +469,7 @@ mod tests {
             ("publish n1 \"a\" ids=3", "publish: unknown argument \"ids\""),
             ("publish n1 \"a", "a text has no second quote"),
             ("purge n1 below=x", "purge: found below=x, expected a number"),
-            ("cluster 3 raft", "cluster: found \"raft\", expected stream or own-timers"),
+            ("cluster 3 raft", "cluster: found \"raft\", expected stream, shared or own-timers"),
             ("cluster 3 founders=4", "cluster: found 4 founders, expected 1 to 3"),
             ("cluster 10", "cluster: found 10 machines, expected 1 to 9"),
             (

@@ -4,8 +4,9 @@
 //! their log, and everything else is prose. [`retell`] runs the commands, and returns the text with
 //! up-to-date logs. Commands after the word `quietly` have no log.
 //!
-//! In a script a message takes 1 ms, a sync 2 ms and a load 1 ms. Election timers fire only on
-//! `campaign`, unless the cluster has `own-timers`. A crash loses all unsynced writes.
+//! In a script a message takes 1 ms, a sync 2 ms and a load 1 ms. A crash loses all unsynced
+//! writes. A full election timeout expires only on `campaign`, unless the cluster has `own-timers`. A
+//! member that has lost its leader campaigns early by itself.
 
 pub(crate) mod formatter;
 pub mod language;

@@ -67,7 +67,8 @@ impl Stage {
             setup.limits.snapshot_part = ByteCount::new(part);
             setup.limits.snapshot_parts_in_flight = ByteCount::new(2 * part);
         }
-        let mut cluster = Cluster::new(plan.seed, setup);
+        let create = if plan.shared { Cluster::shared } else { Cluster::new };
+        let mut cluster = create(plan.seed, setup);
         cluster.tell_links_now();
         Self {
             cluster,
@@ -137,7 +138,7 @@ impl Stage {
     fn act(&mut self, act: Act) -> Result<(), String> {
         let cluster = &mut self.cluster;
         match act {
-            Act::Campaign(machine) => cluster.campaign_now(machine)?,
+            Act::Campaign(machine) => cluster.campaign_now(machine, GROUP)?,
             Act::Deliver => {
                 if !cluster.deliver_all(DELIVERY) {
                     self.sound()?;
