@@ -17,7 +17,8 @@ const USES: [&str; 3] = ["node", "decode", "no"];
 const OUTCOMES: [&str; 2] = ["same", "differs"];
 
 /// The ports that contradict an assertion of the nats-server test.
-const DIFFERING: [u16; 11] = [2643, 2646, 2648, 2660, 2662, 2666, 2669, 2676, 2678, 2681, 2688];
+const DIFFERING: [u16; 12] =
+    [2643, 2646, 2648, 2660, 2662, 2666, 2669, 2676, 2678, 2681, 2683, 2688];
 
 /// The id and nats-server name of each feature.
 const FEATURES: [(u16, &str); 57] = [
@@ -540,7 +541,7 @@ mod spoilt {
             let blank = format!("| {known} | `{upstream}` | `{port}` | {outcome} |");
             page += &format!("{}\n", if own(known) { row } else { &blank });
         }
-        page += "Ported: 38 same, 11 differs, of 49.\n";
+        page += "Ported: 37 same, 12 differs, of 49.\n";
         let own_page = super::page();
         let (_, others) = own_page.split_once(other_tests::HEADING).expect("the heading is there");
         page += &format!("{}{others}", other_tests::HEADING);
@@ -613,7 +614,7 @@ mod spoilt {
             )
         };
         assert_fault(2676, &row("same | -"), "row 2676: outcome \"same\", expected \"differs\"");
-        assert_fault(2676, &row("same | -"), "a line is missing: Ported: 39 same, 10 differs,");
+        assert_fault(2676, &row("same | -"), "a line is missing: Ported: 38 same, 11 differs,");
         assert_fault(2676, &row("differs | -"), "row 2676: differs, but the difference is");
     }
 

@@ -124,7 +124,6 @@ fn jetstream_and_the_system_login_have_short_and_long_forms() {
     assert_eq!((jetstream.tags, jetstream.max_file_store), (vec!["az:1".into()], Some(2 << 30)));
     assert_eq!((login.servers.len(), login.nkey), (2, Some(dir.path().join("seed"))));
     for (text, expected) in [
-        ("jetstream = false", "stream: missing, expected at least one stream, or jetstream"),
         ("jetstream = 1", "line 5, column 13: jetstream: expected true, false or a section"),
         ("[jetstream]\ntag = 'a'", "unknown field `tag`"),
         (

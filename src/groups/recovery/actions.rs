@@ -28,8 +28,13 @@ pub(in crate::groups) fn review_company(group: &mut Group, context: &mut Context
     member.review_company(context, &around);
     let facts = facts(group, &context.common.cluster);
     let (has_only_copy, survives) = (facts.has_only_copy(), facts.disk.is_survivor);
+    // Without an assignment, a former member may have its replica for as long as it is a server.
+    let has_former_member = facts.assignment.is_none()
+        && !survives
+        && facts.disk.others_ever.iter().any(|it| facts.cluster.servers.contains(it));
     let Group { member, machine: StateMachine::Stream(stream), .. } = group else { return };
-    stream.sole = Some(has_only_copy);
+    let may_fetch = has_former_member && stream.holdings().is_some_and(|it| it.catches_up);
+    stream.sole = Some(has_only_copy && !may_fetch);
     let is_renumbered =
         Incarnation::of_index(stream.applied()) >= Incarnation::of(member.raft.term());
     let lost = stream.lost_in_rescue.or(survives.then_some(false)).filter(|_| !is_renumbered);

@@ -76,7 +76,8 @@ fn a_server_that_cannot_start_says_why() {
     let dir = tempdir();
     let commented = dir.path().join("stream.json");
     fs::write(&commented, "// Orders\n{ \"name\": \"S\" }").expect("a file in it");
-    server(&commented).run().fails(1, "stream.json: invalid JSON");
+    let (_dir, path) = write(&format!("{sound}\n[[stream]]\nfile = {commented:?}"));
+    server(&path).run().fails(1, "stream.json: invalid JSON");
     server("absent.toml".as_ref()).run().fails(1, "config file absent.toml: No such file");
 }
 

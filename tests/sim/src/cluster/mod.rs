@@ -98,7 +98,7 @@ pub struct Cluster {
     groups: Vec<GroupKind>,
     numbers: Numbers,
     /// The machines whose settings for the first stream are not the setup's.
-    own_settings: SortedMap<Machine, StreamConfig>,
+    own_settings: BTreeMap<Machine, StreamConfig>,
     assigned: Assigned,
     now: Time,
     dice: Dice,
