@@ -16,6 +16,9 @@ use crate::subjects::{API, names_in, without_gateway};
 /// Stands for the domains that no rule names.
 const UNNAMED_DOMAIN: &str = "_";
 
+/// The prefixes of the names of the push consumers that mirrors and sources create.
+const OF_LINKS: [&[u8]; 4] = [b"JS_MIRROR_", b"JS_SRC_", b"mirror-", b"src-"];
+
 /// A JetStream API from which a delivery may come.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Api<'a> {
@@ -54,7 +57,7 @@ impl Gate<'_> {
     }
 
     /// A delivery does not name its API. So the other side must be able to create the consumer in one of those
-    /// that are possible, and in each in which it may pull from it.
+    /// that are possible, and in each in which it may pull from it. Nobody pulls from a mirror's or a source's.
     #[cold]
     fn may_create_consumer_of(&self, client: &Client, leaf: &Leaf, message: &Cleared<'_>) -> bool {
         let delivery = &message.envelope;
@@ -73,10 +76,9 @@ impl Gate<'_> {
         };
         let (open, closed): (Vec<_>, Vec<_>) =
             self.possible_apis(client, leaf, message).into_iter().partition(may_create);
-        !open.is_empty()
-            && !closed
-                .into_iter()
-                .any(|api| may_call(api, &[b"CONSUMER.MSG.NEXT", stream, consumer]))
+        let may_pull = |api| may_call(api, &[b"CONSUMER.MSG.NEXT", stream, consumer]);
+        let is_of_link = OF_LINKS.iter().any(|prefix| consumer.starts_with(prefix));
+        !open.is_empty() && (is_of_link || !closed.into_iter().any(may_pull))
     }
 
     fn possible_apis<'a>(
@@ -109,11 +111,13 @@ impl Gate<'_> {
             Api::Domain(domain) => vec![with(&prefix_of(domain))],
             Api::Imported(exporter) => (self.imports.all_services())
                 .filter(|bridge| (bridge.importer, bridge.exporter) == (space, exporter))
-                .filter_map(|bridge| {
+                .flat_map(|bridge| {
                     let rename = &bridge.grant.rename;
-                    let remote = with(&domain_in(rename.remote()).map_or(API.into(), prefix_of));
-                    matches(rename.remote().as_bytes(), &remote)
-                        .then(|| rename.to_local(&remote).into_owned())
+                    let domain = domain_in(rename.remote()).unwrap_or(UNNAMED_DOMAIN);
+                    [with(API), with(&prefix_of(domain))]
+                        .into_iter()
+                        .filter(|remote| matches(rename.remote().as_bytes(), remote))
+                        .map(|remote| rename.to_local(&remote).into_owned())
                 })
                 .collect(),
         }

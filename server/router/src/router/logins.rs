@@ -18,6 +18,8 @@ use crate::responses::Responses;
 use crate::table::Key;
 use crate::{Client, ConnectionId, Identity, Limits, Role, User};
 
+const PERMISSIONS_CHANGED: &str = "Permissions Changed";
+
 impl Router {
     /// Returns the client once if its credentials need a check. Its input, and the messages for it, then wait for
     /// [`admit`](Self::admit).
@@ -102,8 +104,8 @@ impl Router {
         // A leaf's other side learns its permissions only in a handshake.
         let needs_handshake = has_changed && client.leaf.is_some();
         // The other side of a leaf connection ends a pull only if its inbox has no subscriber.
-        if needs_handshake || may_publish_otherwise && self.loses_remote_pull(id, &policy) {
-            return self.connections.close(id, "Permissions Changed");
+        if may_publish_otherwise && !needs_handshake && self.loses_remote_pull(id, &policy) {
+            return self.connections.close(id, PERMISSIONS_CHANGED);
         }
         let client = self.connections.client_mut(id);
         let old = client.policy.replace(Arc::clone(&policy));
@@ -113,11 +115,15 @@ impl Router {
             client.responses = Responses::default();
             self.end_denied_messages(id);
         }
-        self.end_denied_subscriptions(id);
         if may_publish_otherwise {
             self.end_withheld_responses(id, &policy);
             self.end_denied_requests(id, &policy);
         }
+        // What the new permissions still allow goes on.
+        if needs_handshake {
+            return self.connections.close(id, PERMISSIONS_CHANGED);
+        }
+        self.end_denied_subscriptions(id);
         let client = self.connections.client(id);
         if client.takes_info() && client.limits(self.limits()).max_payload != old_max_payload {
             self.connections.write_info(&self.identity, id);

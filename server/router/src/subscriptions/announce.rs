@@ -2,6 +2,7 @@
 //!
 //! Invariant: no connection learns of its own cluster's subscriptions, so an interest cannot keep itself alive.
 
+use std::collections::btree_map;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
@@ -244,9 +245,9 @@ impl Subscriptions<'_> {
     /// connection names its subject for loops after the random `token`.
     pub(crate) fn add_to_branch(&mut self, id: ConnectionId, token: &str) {
         let space = self.connections.client(id).space;
-        if !self.branches.all.contains_key(&space) {
+        if let btree_map::Entry::Vacant(vacant) = self.branches.all.entry(space) {
             let loop_subject = [LOOP_PREFIX, token.as_bytes()].concat().into();
-            self.branches.all.insert(space, Branch { loop_subject, ..Branch::default() });
+            vacant.insert(Branch { loop_subject, ..Branch::default() });
             self.refresh_branch(space);
         }
         let branch = self.branches.all.entry(space).or_default();

@@ -289,13 +289,16 @@ fn a_side_that_may_only_pull_in_one_domain_gets_no_denied_subject_by_its_rights_
     let leaf = mesh.spoke_as(0, "", &user);
     mesh.say(leaf, "LS+ r|");
     assert!(!mesh.gets_from(leaf, origin, "r", "C"));
+    assert!(mesh.gets_from(leaf, origin, "r", "JS_MIRROR_x"));
 }
 
 #[test]
 fn a_denied_subject_of_another_account_leaves_only_if_the_creation_is_imported() {
-    for (exported, imported, leaves) in
-        [("$JS.API.CONSUMER.>", "of_a.>", true), ("$JS.API.CONSUMER.MSG.NEXT.S.C", "next", false)]
-    {
+    for (exported, imported, leaves) in [
+        ("$JS.API.CONSUMER.>", "of_a.>", true),
+        ("$JS.*.API.>", "$JS.*.API.>", true),
+        ("$JS.API.CONSUMER.MSG.NEXT.S.C", "next", false),
+    ] {
         for at in [0, 1] {
             let mut subjects = Subjects::default();
             subjects.link(Service, ["A", exported], ["B", imported]);

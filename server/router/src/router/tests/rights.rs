@@ -361,3 +361,21 @@ fn withheld_messages_count_against_the_limit_on_pending_bytes() {
     assert_eq!(closed, [None, Some("Slow Consumer (Pending Bytes)")]);
     assert_eq!(mesh.routers[0].counters().client_memory, 0);
 }
+
+#[test]
+fn a_leafs_pull_outlasts_a_change_of_other_permissions() {
+    for denial in [NEXT, "other"] {
+        let mut mesh = Mesh::new(1, &Limits::default(), true);
+        mesh.routers[0].identity.domain = "here".into();
+        mesh.node_subscribes_in(0, "B", NEXT);
+        let leaf = mesh.spoke_as(0, "", &user_of("B"));
+        let subject = NEXT.replace("$JS.", "$JS.here.");
+        mesh.say(leaf, &format!("LMSG {subject} r 0||"));
+        assert_eq!(mesh.node_messages_in(0, "B").len(), 1);
+        mesh.reload(0);
+        mesh.admit(leaf, Some(&denied(if denial == NEXT { "$JS.>" } else { denial })));
+        assert_eq!(mesh.closed(leaf), Some("Permissions Changed"));
+        let is_revocation = |event: &ClientEvent| matches!(event, ClientEvent::RevokePulls(_));
+        assert_eq!(mesh.node_events_in(0, "B").iter().any(is_revocation), denial == NEXT);
+    }
+}
