@@ -76,7 +76,7 @@ impl Node {
     ///
     /// Time never runs backwards: a `now` earlier than that of a previous event counts as the
     /// previous event's time. An event that breaks the contract causes a
-    /// [`Report::Misuse`].
+    /// [`Report::Misuse`](crate::command::Report::Misuse).
     pub fn handle(&mut self, now: Time, mut event: Event) {
         self.pool.home.groups.set_time(now);
         self.coordinator.host.groups.set_time(now);

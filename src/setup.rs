@@ -79,7 +79,7 @@ impl Default for Setup {
 
 impl Setup {
     /// Returns the group's entry, if it may have nats-servers as members.
-    pub(crate) fn shared(&self, group: GroupId) -> Option<&SharedGroup> {
+    pub(crate) fn find_shared(&self, group: GroupId) -> Option<&SharedGroup> {
         self.shared.iter().find(|shared| shared.group == group)
     }
 

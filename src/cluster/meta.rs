@@ -130,7 +130,7 @@ pub(crate) fn check_snapshot(data: &Bytes, limits: &Limits) -> Result<(), WireEr
 /// Decodes an entry.
 ///
 /// # Errors
-/// [`MetaError`]; such an entry must not be proposed.
+/// The entry is invalid, and must not be proposed.
 pub fn decode(data: &Bytes, limits: &Limits) -> Result<MetaOp, MetaError> {
     match MetaOp::decode(data, limits)? {
         MetaOp::Unknown { op, .. } => Err(MetaError::Unknown(op.as_u8())),

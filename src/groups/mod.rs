@@ -256,7 +256,7 @@ impl Groups {
             if let GroupKind::Meta(meta) = &config.kind {
                 groups.meta = Some(GroupId(index));
                 groups.cluster.clone_from(&meta.cluster);
-                if setup.shared(GroupId(index)).is_none() {
+                if setup.find_shared(GroupId(index)).is_none() {
                     groups.common.options.server.get_or_insert_default();
                 }
             } else if !groups.siblings.is_home() {
@@ -279,7 +279,7 @@ impl Groups {
     /// Tells each configured group whether nats-servers may be among its members.
     fn prepare_configured(&mut self, setup: &Setup) {
         for id in self.ids().collect::<Vec<_>>() {
-            match setup.shared(id).map(|shared| shared.sync.clone()) {
+            match setup.find_shared(id).map(|shared| shared.sync.clone()) {
                 None => self.with(id, Group::set_self_managed),
                 Some(Some(sync)) => self.with_stream(id, |stream, _| stream.set_sync(sync)),
                 Some(None) => {}

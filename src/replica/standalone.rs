@@ -81,7 +81,7 @@ fn new_member(config: &Config, context: &mut Context<'_>) -> Member {
 
 impl Replica {
     /// Starts a replica from what its storage has. For empty storage, `standing` must be
-    /// [`RecoveryStatus::Unknown`]. The state machine starts empty.
+    /// [`RecoveryStatus::Unknown`](crate::event::RecoveryStatus::Unknown). The state machine starts empty.
     ///
     /// # Errors
     /// A setting is invalid.

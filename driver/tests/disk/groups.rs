@@ -45,6 +45,7 @@ fn populate(rig: &mut Rig, group: GroupId) -> Opened {
         snapshot: Some(jetwake::event::SnapshotFound::Whole(file)),
         log: Some((Index::new(3), Index::new(5))),
         store: Some(mark(3)),
+        standing: RecoveryStatus::Whole,
         ..Opened::default()
     }
 }

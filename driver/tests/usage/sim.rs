@@ -55,7 +55,7 @@ fn passing_runs_end_with_their_coverage() {
 fn nodes_on_the_storage_engine_recover_from_damaged_files() {
     let run =
         ["--disk", "engine", "--faults", "rot,snapshot", "--groups", "stream", "--nodes", "3"];
-    let output = sim(&[&run[..], &["--seed", "100", "--seeds", "30", "--minutes", "0.2"]].concat());
+    let output = sim(&[&run[..], &["--seed", "130", "--seeds", "30", "--minutes", "0.2"]].concat());
     let (printed, logged) = (output.succeeds(), output.stderr);
     let (reached, missing) = printed.split_once("states not reached").expect("a short run");
     for state in [
@@ -144,7 +144,7 @@ fn a_signal_does_not_wait_for_a_long_seed() {
 #[test]
 fn a_cluster_may_settle_before_an_engine_notices_free_space() {
     let words =
-        "sim --seed 5702 --minutes 0.035 --disk engine --faults full-disk --groups plain --story";
+        "sim --seed 5704 --minutes 0.035 --disk engine --faults full-disk --groups plain --story";
     let story = jetwake(&Vec::from_iter(words.split(' '))).run().succeeds();
     let (_, healed) = story.split_once("the faults are over").expect("the end of the faults");
     assert!(healed.contains("DiskFull(false)"), "{healed}");
@@ -153,7 +153,7 @@ fn a_cluster_may_settle_before_an_engine_notices_free_space() {
 #[test]
 fn a_group_that_is_damaged_before_its_first_election_is_rescued() {
     let words =
-        "--seed 5 --nodes 3 --minutes 0.0625 --disk engine --groups stream --faults rot,crash";
+        "--seed 8 --nodes 3 --minutes 0.0625 --disk engine --groups stream --faults rot,crash";
     let printed = sim(&Vec::from_iter(words.split(' '))).succeeds();
     let (_, missing) = printed.split_once("states not reached").expect("a short run");
     for state in ["files truncated", "groups rescued"] {

@@ -87,13 +87,7 @@ fn a_server_names_what_keeps_it_from_its_members() {
 }
 
 fn card(name: &str, process: u64) -> Card {
-    Card {
-        name: name.into(),
-        address: name.into(),
-        process: process,
-        jetstream: true,
-        ..Card::default()
-    }
+    Card { name: name.into(), address: name.into(), process, jetstream: true, ..Card::default() }
 }
 
 /// The roster of `a`, which has found `b` and `c` through these routes.

@@ -38,7 +38,7 @@ pub(crate) fn is_valid_name(name: &str) -> bool {
 ///
 /// # Errors
 /// The error that nats-server returns. Features that jetwake does not support yet are rejected
-/// separately, by [`check_supported`].
+/// separately, by `check_supported`.
 pub fn check(config: &mut StreamConfig, pedantic: bool) -> Result<(), ApiError> {
     check_texts(config)?;
     set_limits(config, pedantic)?;
