@@ -18,4 +18,6 @@ pub mod tap;
 
 #[cfg(feature = "nats")]
 use jetwake_tokio::disk;
-use jetwake_tokio::{client, clock, server, settings, text, transport};
+#[cfg(feature = "nats")]
+use jetwake_tokio::server;
+use jetwake_tokio::{client, clock, settings, text, transport};
