@@ -215,6 +215,8 @@ impl Hooks for Rig {
             *payload = shorter;
         }
         if let Event::Received { subject, payload, .. } = &event {
+            // A server that has restarted takes no other message before this comparison.
+            let compares = subject.as_bytes().starts_with(b"$JSC.GENERATION.");
             let of_meta = subject.as_bytes().ends_with(b"._meta_");
             let either = |set: &BTreeSet<usize>| set.contains(&from) || set.contains(&to);
             let has = |text: &str| payload.windows(text.len()).any(|it| it == text.as_bytes());
@@ -224,7 +226,7 @@ impl Hooks for Rig {
                 || servers.deaf.contains(&to)
                 || servers.island.contains(&from) != servers.island.contains(&to)
                 || of_meta && either(&servers.behind)
-                || servers.loses_catchups && subject.as_bytes().starts_with(b"$JSC.")
+                || servers.loses_catchups && subject.as_bytes().starts_with(b"$JSC.") && !compares
                 || servers.loses_sync_replies.contains(&to)
                     && subject.as_bytes().starts_with(b"$JSC.R.")
                 || servers.loses_additions && adds_a_peer(payload)
