@@ -119,8 +119,9 @@ impl Router {
             self.end_withheld_responses(id, &policy);
             self.end_denied_requests(id, &policy);
         }
-        // What the new permissions still allow goes on.
+        // The pulls and requests that the new permissions still allow go on.
         if needs_handshake {
+            self.drop_held_messages(id);
             return self.connections.close(id, PERMISSIONS_CHANGED);
         }
         self.end_denied_subscriptions(id);

@@ -71,6 +71,13 @@ impl Router {
         self.resume_after_discard();
     }
 
+    /// Drops all held messages of a connection.
+    pub(super) fn drop_held_messages(&mut self, id: ConnectionId) {
+        let sender = Some(self.connections.key(id));
+        self.holds.take_ended(|message| message.publisher() == sender);
+        self.resume_after_discard();
+    }
+
     /// Drops the withheld messages for which a client may no longer ask.
     pub(super) fn end_withheld_responses(&mut self, id: ConnectionId, policy: &Policy) {
         let key = self.connections.key(id);
