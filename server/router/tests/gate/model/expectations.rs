@@ -12,6 +12,8 @@ use crate::subjects::*;
 pub(super) struct Expectation {
     message: Message,
     receivers: Vec<Receiver>,
+    /// The two expectations with this number are for a queue group, and one arrival has fitted both.
+    pair: Option<usize>,
 }
 
 impl Expectation {
@@ -44,7 +46,7 @@ impl Model {
                 receivers.iter().filter_map(|receiver| self.peer_of(*receiver)?.leaf.as_ref());
             message.may_be_lost |= leaves.any(|leaf| leaf.cluster == own.cluster);
         }
-        self.expectations.push(Expectation { message, receivers });
+        self.expectations.push(Expectation { message, receivers, pair: None });
     }
 
     fn peer_of(&self, receiver: Receiver) -> Option<&Peer> {
@@ -83,7 +85,11 @@ impl Model {
         }
     }
 
-    fn allows(&self, Expectation { message, receivers }: &Expectation, arrival: &Arrival) -> bool {
+    fn allows(
+        &self,
+        Expectation { message, receivers, .. }: &Expectation,
+        arrival: &Arrival,
+    ) -> bool {
         let receiver = arrival.receiver;
         let passes_hold = message.may_pass_hold && matches!(receiver, Receiver::Stream(_));
         receivers.contains(&receiver)
@@ -98,10 +104,7 @@ impl Model {
         self.expectations
             .sort_by_key(|expected| (expected.message.may_be_lost, expected.receivers.len()));
         for arrival in arrivals {
-            let position =
-                self.expectations.iter().position(|expected| self.allows(expected, &arrival));
-            let position = position.ok_or_else(|| format!("forbidden: {arrival}"))?;
-            let Expectation { message, .. } = self.expectations.remove(position);
+            let message = self.fulfil(&arrival).ok_or_else(|| format!("forbidden: {arrival}"))?;
             self.note_cases(&message, arrival.receiver);
             if let Receiver::Subscription { connection, .. } = arrival.receiver
                 && arrival.to.is_none()
@@ -112,11 +115,46 @@ impl Model {
             }
             self.note_request(&message, arrival);
         }
-        for Expectation { message, mut receivers } in take(&mut self.expectations) {
+        self.keep_waiting_copies()
+    }
+
+    /// Takes the expectation that an arrival meets. A client cannot tell two copies of a message apart that have
+    /// come by different imports, so both may stay until the next arrival.
+    fn fulfil(&mut self, arrival: &Arrival) -> Option<Message> {
+        let mut fitting = (0..self.expectations.len())
+            .filter(|position| self.allows(&self.expectations[*position], arrival));
+        let first = fitting.next()?;
+        let is_undecided = |position: &usize| {
+            let Expectation { receivers, pair, .. } = &self.expectations[*position];
+            receivers.len() > 1 && pair.is_none()
+        };
+        let second = fitting.find(is_undecided).filter(|_| is_undecided(&first));
+        let message = self.expectations[first].message.clone();
+        if let Some(second) = second {
+            let last = self.expectations.iter().filter_map(|expected| expected.pair).max();
+            for position in [first, second] {
+                self.expectations[position].pair = Some(last.map_or(0, |last| last + 1));
+            }
+        } else if let Some(pair) = self.expectations.remove(first).pair {
+            self.expectations.retain(|expected| expected.pair != Some(pair));
+        }
+        Some(message)
+    }
+
+    /// Fails for a copy that has not arrived, and waits for nothing.
+    fn keep_waiting_copies(&mut self) -> Result<(), String> {
+        let mut unchecked = take(&mut self.expectations);
+        unchecked.reverse();
+        while let Some(Expectation { message, mut receivers, pair }) = unchecked.pop() {
             let example = receivers.first().map(|receiver| self.arrival(&message, *receiver));
             receivers.retain(|receiver| self.is_waiting(&message, *receiver));
+            let mut others = unchecked.iter_mut().chain(&mut self.expectations);
             if !receivers.is_empty() {
-                self.expectations.push(Expectation { message, receivers });
+                self.expectations.push(Expectation { message, receivers, pair });
+            } else if let Some(other) = others.find(|other| pair.is_some() && other.pair == pair) {
+                // The arrival was this one's, unless this one is lost.
+                other.pair = None;
+                other.message.may_be_lost |= message.may_be_lost;
             } else if let Some(example) = example.filter(|_| !message.may_be_lost) {
                 return Err(format!("missing: {example}"));
             }
@@ -126,7 +164,7 @@ impl Model {
 
     /// A queue group's copy is lost if the member for which it waited has gone.
     fn drop_copies_for_ended_connections(&mut self) {
-        for Expectation { message, receivers } in &mut self.expectations {
+        for Expectation { message, receivers, .. } in &mut self.expectations {
             let has_ended = |receiver: &mut Receiver| match *receiver {
                 Receiver::Subscription { connection, .. } => {
                     !self.connections[connection].is_connected()
@@ -140,7 +178,7 @@ impl Model {
     /// Applies a connection's new user to the copies that have waited for its check.
     pub(super) fn decide_withheld_again(&mut self, admitted: usize) {
         let mut expectations = take(&mut self.expectations);
-        for Expectation { message, receivers } in &mut expectations {
+        for Expectation { message, receivers, .. } in &mut expectations {
             receivers.retain(|receiver| {
                 let Receiver::Subscription { connection, index } = *receiver else { return true };
                 if connection != admitted {
@@ -177,7 +215,7 @@ impl Model {
     /// Applies the current users to the messages for streams, and the imports to those that need no longer wait.
     pub(super) fn decide_held_again(&mut self) {
         for mut expectation in take(&mut self.expectations) {
-            let Expectation { message, receivers } = &mut expectation;
+            let Expectation { message, receivers, .. } = &mut expectation;
             let right = self.right(message.claim.as_ref());
             if let [stream @ Receiver::Stream(_)] = receivers[..]
                 && (right == Right::Ended || !self.is_waiting(message, stream))
