@@ -27,7 +27,7 @@ use crate::mappings::Mapped;
 use crate::protocol::{Message, with_field};
 use crate::replies::Terms;
 use crate::subjects::{RESTORE, is_for_jetstream, is_pull, without_domain};
-use crate::table::Key;
+use crate::table::{Entry, Key};
 use crate::trace::{TraceOptions, redirected};
 use crate::{ResponseType, Rules};
 
@@ -285,12 +285,18 @@ impl Router {
         let is_received = self.traced(crossing, &response, |router, response| {
             router.offer(response) | router.pass_on(response)
         });
-        let is_last = terms.response_type == ResponseType::Single || envelope.size() == 0;
+        // An empty response ends a stream of responses. An empty stored message does not.
+        let is_end_mark = envelope.size() == 0 && !envelope.is_delivery();
+        let is_last = terms.response_type == ResponseType::Single || is_end_mark;
+        // A subscriber that may not see one stored subject still awaits the other deliveries.
+        let is_awaited = is_received
+            || envelope.is_delivery()
+                && self.table.any(terms.requester, request.reply(), Entry::has_clients);
         if self.traces.is_dry_run() {
             if let Some(subject) = own_reply {
                 self.subscriptions().withdraw_request(&subject);
             }
-        } else if is_last || !is_received {
+        } else if is_last || !is_awaited {
             self.subscriptions().close_request(request.id);
         } else {
             self.replies.renew(request.id, self.connections.now());

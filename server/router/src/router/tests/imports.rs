@@ -279,6 +279,33 @@ fn a_pull_consumer_sees_the_importers_client_slow_down_and_go() {
 }
 
 #[test]
+fn a_pull_outlasts_a_delivery_that_is_empty_and_that_its_client_may_not_see() {
+    let mut chained = Subjects::api();
+    chained.link(Service, ["B", "a.CONSUMER.MSG.NEXT.S.C"], ["CORE", "next"]).response_type =
+        ResponseType::Stream;
+    let mut renamed = Subjects::default();
+    renamed.link(Service, ["A", NEXT], ["B", "next"]).response_type = ResponseType::Stream;
+    renamed.link(Service, ["B", "next"], ["CORE", "next"]).response_type = ResponseType::Stream;
+    for (subjects, account) in [(&renamed, "B"), (&renamed, "CORE"), (&chained, "CORE")] {
+        let mut mesh = Mesh::sharing(subjects);
+        mesh.node_listens(0, "A", NEXT);
+        let mut user = User { account: account.into(), ..User::default() };
+        user.permissions.subscribe.deny = vec!["hidden".into()];
+        let reader = mesh.login(1, &user);
+        mesh.say(reader, "SUB in 1|PUB next in 1|2|");
+        let inbox = mesh.node_requests(0, "A").remove(0).reply;
+        for stored in [&b"hidden"[..], b"open"] {
+            let message =
+                ClientMessage { reply: "$JS.ACK.S.C.1.1.1.1.0".into(), ..message(stored) };
+            let delivery = ClientCommand::Deliver { to: inbox.clone(), queue: "".into(), message };
+            mesh.node_does(0, "A", delivery);
+        }
+        let got = mesh.read(reader);
+        assert!(got.starts_with("MSG open 1 "), "{account}: {got}");
+    }
+}
+
+#[test]
 fn a_consumer_sees_no_reader_for_a_pull_whose_client_has_none() {
     let mut chained = Subjects::api();
     chained.link(Service, ["B", "a.>"], ["CORE", "b.>"]).response_type = ResponseType::Stream;

@@ -353,7 +353,10 @@ impl Model {
         }
         let is_for_requester =
             |expectation: &super::Expectation| expectation.is_sent_to(&path.request.reply);
-        path.may_be_forgotten |= !self.expectations[earlier..].iter().any(is_for_requester);
+        // A delivery that its requester may not see does not end a pull.
+        let is_of_pull = path.to == PULL && message.stored.is_some();
+        path.may_be_forgotten |=
+            !is_of_pull && !self.expectations[earlier..].iter().any(is_for_requester);
         self.return_paths.insert(message.to.clone(), path);
     }
 
