@@ -228,10 +228,12 @@ impl<'a> Frame<'a> {
             Self::EndPulls(space, subject) => write(17, space, 0, &[subject]),
             Self::ServerId(id) => write(18, Space::GLOBAL, 0, &[id]),
             Self::RevokePulls(space, puller) => write(22, space, 0, &[&puller.to_le_bytes()]),
-            Self::RemotePull(Notice { space, inbox, subject, user, lifetime, is_ended }) => {
+            Self::RemotePull(notice) => {
+                let Notice { space, inbox, subject, user, lifetime, is_ended, is_relayed } = notice;
+                let flags = u8::from(is_ended) | u8::from(is_relayed) << 1;
                 let millis = lifetime.unwrap_or_default().as_millis() as u64;
                 let fields = [inbox, subject, user, &millis.to_le_bytes()];
-                write(23, space, is_ended.into(), &fields[..3 + usize::from(lifetime.is_some())]);
+                write(23, space, flags, &fields[..3 + usize::from(lifetime.is_some())]);
             }
             Self::Connections(Category { space, kind }, ConnectionCount { count, newest }) => {
                 let kind = if kind == Kind::Client { 19 } else { 21 };
@@ -326,6 +328,7 @@ impl<'a> Frame<'a> {
                 lifetime: (next().and_then(|field| field.try_into().ok()))
                     .map(|millis| Duration::from_millis(u64::from_le_bytes(millis))),
                 is_ended: flags & 2 != 0,
+                is_relayed: flags & 4 != 0,
             }),
             20 => Self::LeafInterest {
                 space,

@@ -5,6 +5,7 @@
 //! a connection of the same user that may no longer make them. A pull that may no longer leave has *ended* for all
 //! users. A new pull with the same subject and inbox replaces the old one.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use crate::subjects::{
 
 /// The time that a pull may need to reach its consumer, and its last delivery to return.
 const TRANSIT: Duration = Duration::from_mins(1);
-/// Maximum bytes of all pulls. Beyond that, the oldest of the most frequent users and subjects are forgotten.
+/// Maximum bytes of all pulls. Beyond that, the users with the most pulls lose some.
 const MAX_BYTES: usize = 4 << 20;
 /// The memory of a pull beside its subjects and its user's name.
 const PULL_BYTES: usize = 256;
@@ -55,6 +56,8 @@ pub(crate) struct Notice<'a> {
     /// The time after which no delivery comes, unless the pull never expires.
     pub(crate) lifetime: Option<Duration>,
     pub(crate) is_ended: bool,
+    /// Whether the sender has only heard of the pull, so that its state may be outdated.
+    pub(crate) is_relayed: bool,
 }
 
 impl<'a> Notice<'a> {
@@ -71,6 +74,7 @@ impl<'a> Notice<'a> {
             user,
             lifetime: expires.map(|expires| expires + TRANSIT),
             is_ended: false,
+            is_relayed: false,
         })
     }
 }
@@ -110,15 +114,11 @@ impl RemotePull {
         self.subject.starts_with(ACK) || is_pull(&self.subject, b"")
     }
 
-    /// Whether this server tells a new route of it.
-    pub(crate) fn is_owned_here(&self) -> bool {
-        self.source != Source::Route
-    }
-
     pub(crate) fn notice(&self, now: Time) -> Notice<'_> {
         let Self { space, inbox, subject, user, until, is_ended, .. } = self;
         let lifetime = until.map(|until| until.since(now));
-        Notice { space: *space, inbox, subject, user, lifetime, is_ended: *is_ended }
+        let is_relayed = self.source == Source::Route;
+        Notice { space: *space, inbox, subject, user, lifetime, is_ended: *is_ended, is_relayed }
     }
 
     fn bytes(&self) -> usize {
@@ -147,6 +147,19 @@ impl RemotePull {
             }
         }
     }
+}
+
+/// The serial numbers of one user's pulls. The certain pulls come first, and among them the newest of each subject.
+fn by_importance(mut pulls: Vec<&RemotePull>) -> impl Iterator<Item = u64> {
+    pulls.sort_unstable_by_key(|pull| (&pull.subject, Reverse(pull.serial)));
+    let mut keys = Vec::new();
+    for of_subject in pulls.chunk_by(|one, other| one.subject == other.subject) {
+        for (newer, pull) in of_subject.iter().enumerate() {
+            keys.push((!pull.is_certain(), newer, Reverse(pull.serial)));
+        }
+    }
+    keys.sort_unstable();
+    keys.into_iter().map(|(.., Reverse(serial))| serial)
 }
 
 #[derive(Debug, Default)]
@@ -212,6 +225,16 @@ impl RemotePulls {
         })
     }
 
+    /// Takes the notice of another server. A relayed one only adds a pull that this server has missed or forgotten.
+    pub(crate) fn learn(&mut self, now: Time, notice: Notice<'_>) {
+        let is_same = |pull: &RemotePull| {
+            pull.subject == notice.subject && (pull.is_ended || pull.user == notice.user)
+        };
+        if !(notice.is_relayed && self.at(notice.space, notice.inbox).any(is_same)) {
+            self.set(now, notice, Source::Route);
+        }
+    }
+
     /// Adds or replaces a pull.
     pub(crate) fn set(&mut self, now: Time, notice: Notice<'_>, source: Source) {
         let Notice { space, lifetime, is_ended, .. } = notice;
@@ -241,20 +264,18 @@ impl RemotePulls {
         }
     }
 
-    /// Forgets a quarter of the pulls: those that have the most later ones of their user and subject. The ended
-    /// pulls count apart, so that no new pull displaces them.
+    /// Forgets a quarter of the pulls, from the users that have the most. The ended pulls count apart, so that no
+    /// new pull displaces them.
     fn make_room(&mut self) {
-        let owner = |pull: &RemotePull| {
-            (pull.space, pull.user.clone(), pull.subject.clone(), pull.is_ended)
-        };
-        let mut pulls = Vec::from_iter(self.all().map(|pull| (owner(pull), pull.serial)));
-        pulls.sort_unstable();
-        let mut ranked = Vec::new();
-        for of_owner in pulls.chunk_by(|one, other| one.0 == other.0) {
-            let newest_first = of_owner.iter().rev().enumerate();
-            ranked.extend(newest_first.map(|(later, (_, serial))| (usize::MAX - later, *serial)));
+        let mut by_owner = BTreeMap::<_, Vec<_>>::new();
+        for pull in self.all() {
+            by_owner.entry((pull.space, &pull.user, pull.is_ended)).or_default().push(pull);
         }
-        ranked.sort_unstable();
+        let mut ranked = Vec::new();
+        for pulls in by_owner.into_values() {
+            ranked.extend(by_importance(pulls).enumerate());
+        }
+        ranked.sort_unstable_by_key(|(rank, serial)| (Reverse(*rank), *serial));
         ranked.truncate(ranked.len().div_ceil(4));
         let forgotten = BTreeSet::from_iter(ranked.into_iter().map(|(_, serial)| serial));
         self.retain(|pull| !forgotten.contains(&pull.serial));

@@ -61,7 +61,7 @@ impl Router {
     fn end_remote_pulls(&mut self, pulls: Vec<RemotePull>) {
         let now = self.connections.now();
         for pull in pulls {
-            let notice = Notice { is_ended: true, ..pull.notice(now) };
+            let notice = Notice { is_ended: true, is_relayed: false, ..pull.notice(now) };
             self.broadcast(&Frame::RemotePull(notice));
             self.remote_pulls.set(now, notice, Source::Server);
             if pull.is_certain() {

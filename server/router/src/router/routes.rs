@@ -9,7 +9,6 @@ use crate::connections::Wait;
 use crate::envelope::{Audience, Envelope};
 use crate::frame::{Frame, Leg, Order};
 use crate::protocol::{Parsed, Violation};
-use crate::remote_pulls::Source;
 use crate::revocations::puller_of;
 use crate::route::Addresses;
 use crate::table::Key;
@@ -30,9 +29,8 @@ impl Router {
         let counts = self.account_limits.announcements();
         let revoked =
             self.revocations.recent().map(|(space, puller)| Frame::RevokePulls(space, puller));
-        let pulls = self.remote_pulls.all().filter(|pull| pull.is_owned_here());
-        let more =
-            counts.chain(revoked).chain(pulls.map(|pull| Frame::RemotePull(pull.notice(now))));
+        let pulls = self.remote_pulls.all().map(|pull| Frame::RemotePull(pull.notice(now)));
+        let more = counts.chain(revoked).chain(pulls);
         let id = self.connections.add_route(&self.identity, &self.accounts, name, interest, more);
         self.sweep();
         id
@@ -127,7 +125,7 @@ impl Router {
             Frame::EndPulls(space, subject) => self.end_pulls(space, subject),
             Frame::RevokePulls(space, puller) => self.revoke_pulls(space, puller),
             Frame::RemotePull(notice) => {
-                self.remote_pulls.set(self.connections.now(), notice, Source::Route);
+                self.remote_pulls.learn(self.connections.now(), notice);
                 self.count_pulls();
             }
             Frame::ServerId(server) => {

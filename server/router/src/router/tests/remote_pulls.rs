@@ -189,6 +189,50 @@ fn a_new_route_learns_of_the_pulls() {
 }
 
 #[test]
+fn a_server_that_restarts_learns_of_its_own_clients_pulls_from_the_others() {
+    let mut mesh = Mesh::sharing(&Subjects::default());
+    mesh.far_side(0, &user_of("B"));
+    mesh.member(0, "B", &pull(REMOTE, "r", ""));
+    mesh.routes.clear();
+    mesh.routers[0] = Mesh::sharing(&Subjects::default()).routers.remove(0);
+    mesh.link(1, 0);
+    let (leaf, again) = (mesh.far_side(0, &user_of("B")), reader(&mut mesh, 0, &denied(REMOTE)));
+    assert!(!mesh.gets_from(again, leaf, "r", "C"));
+}
+
+#[test]
+fn a_server_that_has_missed_the_end_of_a_pull_does_not_revive_it() {
+    let mut mesh = Mesh::sharing(&Subjects::default());
+    let before = mesh.far_side(0, &user_of("B"));
+    let client = mesh.member(0, "B", &format!("SUB r 1|{}", pull(REMOTE, "r", "")));
+    mesh.routes.clear();
+    mesh.routers[0].remove(before.1);
+    let mut user = user_of("B");
+    user.permissions.subscribe.deny = vec![REMOTE.into()];
+    let after = mesh.spoke_as(0, "", &user);
+    assert!(!mesh.gets_from(client, after, "r", "C"));
+    mesh.link(1, 0);
+    assert!(mesh.routers.iter().all(|router| router.remote_pulls.open().count() == 0));
+}
+
+#[test]
+fn requests_to_many_subjects_displace_no_pull() {
+    let long = "i".repeat(2000);
+    for (name, prefix) in [("busy".into(), REMOTE), (user_of("B").name, "$JS.far.service")] {
+        let mut mesh = Mesh::new(1, &Limits::default(), true);
+        let leaf = mesh.far_side(0, &user_of("B"));
+        mesh.member(0, "B", &pull(REMOTE, "r", ""));
+        let busy = mesh.login(0, &User { name, ..user_of("B") });
+        for number in 0..3000 {
+            mesh.say(busy, &pull(&format!("{prefix}{number}"), &long, r#"{"batch":2}"#));
+            mesh.read(leaf);
+        }
+        let again = reader(&mut mesh, 0, &denied(REMOTE));
+        assert!(!mesh.gets_from(again, leaf, "r", "C"), "{prefix}");
+    }
+}
+
+#[test]
 fn many_pulls_take_bounded_memory_and_displace_none_of_another_user_or_subject() {
     let mut mesh = Mesh::new(1, &Limits::default(), true);
     let leaf = mesh.far_side(0, &user_of("B"));
