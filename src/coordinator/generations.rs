@@ -99,7 +99,7 @@ struct Peer {
 }
 
 impl Peer {
-    /// A peer without a known history may run an earlier release, so nothing waits for it.
+    /// A peer without a known history may have a disk without generations, so nothing waits for it.
     fn close_gate(&mut self) {
         if !self.known.history.runs.is_empty() {
             self.gate.get_or_insert_default().note_comparison();
@@ -263,7 +263,7 @@ impl Generations {
         };
         let patience = groups.config.timers.lost_quorum;
         if let Some(gate) = peer.gate.take_if(|it| it.is_ignored(groups.now, patience)) {
-            // The peer has gone back to an earlier release.
+            // The peer now runs on a disk without generations.
             peer.known.history = History::default();
             self.is_dirty = true;
             self.released.extend(gate.open());

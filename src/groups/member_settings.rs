@@ -92,19 +92,10 @@ impl MemberSettings {
     }
 
     /// The settings that this leader should put into the log, if any.
-    fn agreed(&self, context: &Context<'_>, raft: &Raft, is_new: bool) -> Option<&StreamConfig> {
+    fn agreed(&self, raft: &Raft) -> Option<&StreamConfig> {
         let all = self.all(raft).map(|(_, config)| config);
         let votes = |config| all.clone().filter(|other| same(config, other)).count();
-        let majority = all.clone().find(|config| votes(*config) >= raft.members().quorum());
-        // Members of the first release announce nothing. A new stream, which has no messages to
-        // lose, starts among them once the leader has waited and seen no disagreement.
-        let unopposed = || {
-            let waited = |since| context.now.since(since) >= context.timers.lost_quorum;
-            is_new
-                && all.clone().all(|other| same(&self.own, other))
-                && raft.status().leader_since.is_some_and(waited)
-        };
-        majority.or_else(|| unopposed().then_some(&self.own))
+        all.clone().find(|config| votes(*config) >= raft.members().quorum())
     }
 
     /// Compares each member's settings with the log, or with this member's while the log has none.
@@ -227,7 +218,7 @@ impl Group {
         settings.deadline = (announces || !settings.announced.is_empty())
             .then(|| pending.unwrap_or(now + context.timers.heartbeat));
 
-        let agreed = self.leading.and_then(|_| settings.agreed(context, raft, logged.is_none()));
+        let agreed = self.leading.and_then(|_| settings.agreed(raft));
         let change = agreed.filter(|agreed| logged.is_none_or(|logged| !same(logged, agreed)));
         let proposes = change.is_some();
         stream.follow_log(change);

@@ -9,18 +9,9 @@ use crate::ids::PeerId;
 use crate::wire::control::recovery::{Condition, LogPoint, Provenance, Replica};
 
 impl Replica {
-    /// Its provenance. A server that states none may have taken writes up to its last record.
-    pub(crate) fn past(&self) -> Provenance {
-        self.provenance.unwrap_or(Provenance {
-            written: LogPoint { term: self.last_term, index: self.last_index },
-            leads: self.has_leader,
-            ..Provenance::default()
-        })
-    }
-
     /// Whether it leads its history.
     pub(crate) fn serves(&self) -> bool {
-        self.condition == Condition::Intact && self.past().leads
+        self.condition == Condition::Intact && self.provenance.leads
     }
 
     /// Whether its log cannot follow the leader of `other`.
@@ -32,21 +23,21 @@ impl Replica {
 
 /// Whether the local replica may be set aside for the history of `other`.
 pub(crate) fn may_yield(facts: &Facts<'_>, own: &Replica, other: &Replica) -> bool {
-    let Provenance { written, is_expendable, .. } = own.past();
+    let Provenance { written, is_expendable, .. } = own.provenance;
     let has_nothing = facts.policy.in_memory || written == LogPoint::default();
-    let has_consent = is_expendable || other.past().overruled.is_some_and(|end| written <= end);
+    let has_consent = is_expendable || other.provenance.overruled.is_some_and(|end| written <= end);
     has_nothing || has_consent || has_no_later_write(facts, own, other)
 }
 
 /// Whether the local log proves that no client has written there since the two histories parted.
 fn has_no_later_write(facts: &Facts<'_>, own: &Replica, other: &Replica) -> bool {
-    let written = own.past().written;
+    let written = own.provenance.written;
     // Records are comparable only up to the point at which one history has left the other.
     let is_kept = |kept: LogPoint| {
         written <= kept && Incarnation::of(written.term) == Incarnation::of(kept.term)
     };
     let is_same_incarnation = Incarnation::of(own.term) == Incarnation::of(other.term);
-    match other.past().kept {
+    match other.provenance.kept {
         kept if own.condition == Condition::Forked => {
             facts.disk.is_bypassed && is_same_incarnation && kept.is_some_and(is_kept)
         }
@@ -73,11 +64,11 @@ fn could_be_left_without_consent(facts: &Facts<'_>, own: &Replica, other: &Repli
 
 /// Whether the local history takes writes, and the newer one of `other` does not.
 pub(crate) fn serves_alone(own: &Replica, other: &Replica) -> bool {
-    let can_be_stopped = other.condition == Condition::Intact && other.provenance.is_some();
+    let can_be_stopped = other.condition == Condition::Intact;
     own.condition == Condition::Intact
-        && own.past().has_served
+        && own.provenance.has_served
         && can_be_stopped
-        && !other.past().has_served
+        && !other.provenance.has_served
 }
 
 /// The server that leads another history than the local replica's, to which that may not yield.
@@ -94,10 +85,10 @@ pub(crate) fn rival_leader(facts: &Facts<'_>, found: &Findings<'_>) -> Option<Pe
 pub(crate) fn has_served_too(facts: &Facts<'_>, found: &Findings<'_>) -> bool {
     let Some(own) = found.replicas.get(&facts.me) else { return false };
     let has_stopped =
-        |replica: &Replica| replica.condition != Condition::Intact && replica.past().has_served;
+        |replica: &Replica| replica.condition != Condition::Intact && replica.provenance.has_served;
     let stopped =
         own.members.iter().filter_map(|peer| found.replicas.get(peer)).filter(|of| has_stopped(of));
-    has_stopped(own) && (own.past().leads || stopped.count() * 2 > own.members.len())
+    has_stopped(own) && (own.provenance.leads || stopped.count() * 2 > own.members.len())
 }
 
 #[cfg(test)]
@@ -135,12 +126,12 @@ mod tests {
             term: Term::new(1),
             members: members.clone(),
             previous_members: members.clone(),
-            provenance: Some(Provenance { written: point(7), ..Provenance::default() }),
+            provenance: Provenance { written: point(7), ..Provenance::default() },
             ..Replica::default()
         };
         let mut proof = Provenance::default();
         change(&mut facts, &mut own, &mut proof);
-        let other = Replica { members: vec![members[1]], provenance: Some(proof), ..own.clone() };
+        let other = Replica { members: vec![members[1]], provenance: proof, ..own.clone() };
         may_yield(&facts, &own, &other)
     }
 
@@ -149,7 +140,7 @@ mod tests {
         let cases: [(&str, bool, Change); 13] = [
             ("no proof", false, |_, _, _| {}),
             ("in memory", true, |facts, _, _| facts.policy.in_memory = true),
-            ("no write", true, |_, own, _| own.provenance = Some(Provenance::default())),
+            ("no write", true, |_, own, _| own.provenance = Provenance::default()),
             ("the write is kept", true, |_, _, proof| proof.kept = Some(point(7))),
             ("a later write", false, |_, _, proof| proof.kept = Some(point(6))),
             ("listed in a rescue", true, |_, _, proof| proof.overruled = Some(point(7))),

@@ -249,13 +249,8 @@ pub(crate) enum Encounter {
     Contest,
 }
 
-/// Decides on one response to a census. `has_called` is whether the sender's own message prompted the poll.
-pub(crate) fn meet(
-    facts: &Facts<'_>,
-    own: &Replica,
-    other: &Replica,
-    has_called: bool,
-) -> Encounter {
+/// Decides on one response to a census.
+pub(crate) fn meet(facts: &Facts<'_>, own: &Replica, other: &Replica) -> Encounter {
     let own_incarnation = Incarnation::of(facts.disk.term);
     let incarnation = Incarnation::of(other.term);
     if facts.disk.is_halted {
@@ -267,18 +262,16 @@ pub(crate) fn meet(
     }
     let may_yield = may_yield(facts, own, other);
     if facts.disk.is_forked && incarnation <= own_incarnation {
-        // A server of release 0.3.0 does not say whether it is the leader.
-        let serves = other.serves() && (other.provenance.is_some() || has_called);
         let is_informed = facts.assignment.is_none() || facts.cluster.knows_assignments;
         return match facts.kind {
-            _ if !serves || !may_yield || facts.disk.is_survivor => Encounter::Ignore,
+            _ if !other.serves() || !may_yield || facts.disk.is_survivor => Encounter::Ignore,
             _ if !is_informed && !facts.cluster.is_meta_forked => Encounter::Ignore,
             Kind::Plain if facts.disk.has_applied => Encounter::Halt,
             _ => Encounter::SetAside(incarnation),
         };
     }
     if incarnation == own_incarnation && has_founded_again(facts, other) {
-        let is_unused = own.past().written == LogPoint::default();
+        let is_unused = own.provenance.written == LogPoint::default();
         return if is_unused { Encounter::SetAside(incarnation) } else { Encounter::Fork };
     }
     if incarnation <= own_incarnation || facts.disk.is_opening {

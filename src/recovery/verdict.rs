@@ -121,10 +121,11 @@ impl View<'_> {
 
     /// Whether another member comes first whatever the ends of the two logs are.
     fn is_outranked(&self, replica: &Replica) -> bool {
-        let (past, is_forked) = (replica.past(), replica.condition == Condition::Forked);
+        let (past, is_forked) = (replica.provenance, replica.condition == Condition::Forked);
         let outranks = |(peer, other): (PeerId, &Replica)| {
             let is_intact = other.condition == Condition::Intact;
-            let is_unrestored = other.condition == Condition::Forked && !other.past().is_restored;
+            let is_unrestored =
+                other.condition == Condition::Forked && !other.provenance.is_restored;
             let is_whole_member = other.has_records()
                 && other.is_complete
                 && other.takes_part
@@ -152,7 +153,7 @@ impl View<'_> {
             let is_as_long =
                 |other: &&Replica| it.is_term_assumed && other.last_index >= it.last_index;
             let terms = self.replicas.values().filter(is_as_long).map(|other| other.last_term);
-            let end = match it.past() {
+            let end = match it.provenance {
                 // An election on restored disks has added a newer term, and nothing else.
                 past if it.is_displaced() && !past.is_declared && !it.is_term_assumed => {
                     (past.written.term, past.written.index, true)
@@ -278,9 +279,9 @@ impl View<'_> {
     fn is_declared(&self, is_empty: bool) -> bool {
         let is_accounted_for = |(_, replica): (_, &Replica)| {
             let is_sound = replica.condition == Condition::Intact && replica.is_complete;
-            replica.past().is_declared || is_sound || replica.is_unused()
+            replica.provenance.is_declared || is_sound || replica.is_unused()
         };
-        let has_mark = self.existing().any(|(_, replica)| replica.past().is_declared);
+        let has_mark = self.existing().any(|(_, replica)| replica.provenance.is_declared);
         // The group may be newer than the snapshots of its servers.
         has_mark && self.existing().all(is_accounted_for) || is_empty && self.was_declared
     }
@@ -333,7 +334,7 @@ impl View<'_> {
             () if self.is_declared(is_empty) => Some(Remedy::Restore),
             () if is_empty => Some(Remedy::Continue),
             () if let Some(only) = self.restored_beside_learner() => {
-                (only.is_complete && only.past().is_expendable).then_some(Remedy::Continue)
+                (only.is_complete && only.provenance.is_expendable).then_some(Remedy::Continue)
             }
             () => (self.target.is_none() && self.is_alone(self.me)).then_some(Remedy::Alone),
         };
@@ -351,6 +352,7 @@ mod tests {
     use alloc::vec::Vec;
 
     use super::*;
+    use crate::wire::control::recovery::{LogPoint, Provenance};
 
     /// Each character is an assigned server: a digit is an intact log of that length, `e` an emptied
     /// disk, and `-` a server that is down. The logs name the first `members`, and the meta group
@@ -396,11 +398,13 @@ mod tests {
 
     /// An intact member of the pair.
     fn log(term: u64, last: u64, commit: u64) -> Replica {
+        let written = LogPoint { term: Term::new(term), index: Index::new(last) };
         Replica {
             condition: Condition::Intact,
             last_term: Term::new(term),
             last_index: Index::new(last),
             commit: Index::new(commit),
+            provenance: Provenance { written, ..Provenance::default() },
             members: pair().to_vec(),
             previous_members: pair().to_vec(),
             takes_part: true,

@@ -174,11 +174,6 @@ impl Census {
         self.verify_until = context.now + context.timers.election_min;
     }
 
-    /// Whether this server has recently made such a claim.
-    pub(super) fn verifies(&self, server: PeerId, now: Time) -> bool {
-        self.informant == Some(server) && now < self.verify_until
-    }
-
     /// Whether a server has responded in the current round.
     fn has_responded(&self, server: PeerId) -> bool {
         self.responses.get(&server).is_some_and(|response| response.round == self.round)

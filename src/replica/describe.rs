@@ -109,7 +109,7 @@ impl Member {
         // The records that it has lost may have added it.
         replica.takes_part |=
             around.assignment.is_none() && !self.raft.is_intact() && replica.has_records();
-        replica.provenance = Some(self.provenance(around, &replica));
+        replica.provenance = self.provenance(around, &replica);
         replica
     }
 
@@ -122,9 +122,7 @@ impl Member {
         timers: &Timers,
     ) -> Replica {
         let mut replica = self.describe(around);
-        if let Some(past) = &mut replica.provenance {
-            past.has_served = self.takes_writes(around, now, timers);
-        }
+        replica.provenance.has_served = self.takes_writes(around, now, timers);
         if let Some(divergence) = &self.divergence {
             divergence.state_in(&mut replica, recipient, now);
         }

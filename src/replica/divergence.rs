@@ -68,7 +68,7 @@ impl Divergence {
 
     /// Adds what this replica can prove to its state, which goes to `recipient`.
     pub(super) fn state_in(&self, replica: &mut Replica, recipient: PeerId, now: Time) {
-        let Some(past) = &mut replica.provenance else { return };
+        let past = &mut replica.provenance;
         if now < self.has_served_until {
             past.has_served = true;
             past.leads |= self.has_led && replica.condition != Condition::Intact;
@@ -106,10 +106,10 @@ impl Divergence {
         });
         // A rescue that needs no consent loses nothing of its own history, but says nothing of another.
         let is_overruled = |other: &Replica| {
-            has_consent || other.condition != Condition::Forked || other.past().is_declared
+            has_consent || other.condition != Condition::Forked || other.provenance.is_declared
         };
         let overruled = found.replicas.iter().filter(|(_, other)| is_overruled(other));
-        let overruled = overruled.map(|(peer, other)| (*peer, other.past().written));
+        let overruled = overruled.map(|(peer, other)| (*peer, other.provenance.written));
         *Self::of(member) = Self { kept, overruled: overruled.collect(), ..Self::default() };
     }
 

@@ -95,8 +95,7 @@ impl Member {
         let (me, term, census) = (self.raft.me(), replica.term, self.census()?);
         let is_chosen = census.findings(now, timers).is_chosen;
         let own = self.describe_to(around, me, now, timers);
-        let encounter =
-            meet(&self.facts(around, cluster), &own, &replica, census.verifies(sender, now));
+        let encounter = meet(&self.facts(around, cluster), &own, &replica);
 
         let census = self.census.as_mut()?;
         let is_named = replica.members.contains(&me);

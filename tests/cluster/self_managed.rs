@@ -112,7 +112,7 @@ fn a_rolling_restart_changes_the_settings_with_the_second_of_three_members() {
 }
 
 #[test]
-fn a_new_stream_waits_for_a_majority_unless_the_others_announce_nothing() {
+fn a_new_stream_waits_for_the_settings_of_a_majority() {
     let mut cluster = Cluster::new(3, setup(3, 3));
     cluster.restart_with(N2, settings(|other| other.max_age = 5_000_000_000));
     cluster.restart_with(N3, settings(|other| other.max_msgs = 7));
@@ -123,13 +123,6 @@ fn a_new_stream_waits_for_a_majority_unless_the_others_announce_nothing() {
     assert_eq!(refused["error"]["err_code"], 10023);
     let differ = info(&mut cluster, N1)["jetwake"]["settings_differ"].to_string();
     assert!(differ.contains("n2 has max_age = 5s, but n1 has max_age = 0ns"), "{differ}");
-
-    // As among members of the first release.
-    let mut cluster = Cluster::new(3, setup(3, 3));
-    cluster.network_mut().muted.push("$JSC.SETTINGS.".into());
-    cluster.run_for(SECOND * 10);
-    publish_for_a_second(&mut cluster);
-    assert!(acknowledged(&cluster) > 10);
 }
 
 #[test]

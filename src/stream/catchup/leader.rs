@@ -307,10 +307,6 @@ impl Server {
     ) {
         let Some(token) = self.reads.remove(&load).flatten() else { return };
         let Some(serving) = self.serving.get_mut(&token) else { return };
-        if serving.is_salvage {
-            // At a refusal, a survivor of release 0.2.0 would discard the messages that it has received.
-            return self.end(context, token, why);
-        }
         if let Phase::Reading(reserved) = serving.phase {
             context.budget.release(&mut serving.charge, reserved);
         }

@@ -52,12 +52,12 @@ impl Step {
 }
 
 impl RecoveryMessage {
-    /// Encodes the message. A state is followed by its [`Provenance`], which release 0.3.0 ignores.
+    /// Encodes the message. The state of a replica is followed by its [`Provenance`].
     pub(super) fn encode(&self, sender: PeerId) -> Result<Vec<u8>, EncodeError> {
         let bytes = postcard::to_vec(&(sender, self))?;
         match &self.0 {
-            Step::State { replica: Replica { provenance: Some(provenance), .. }, .. } => {
-                postcard::serialize_with_flavor(provenance, bytes)
+            Step::State { replica, .. } if replica.condition.has_provenance() => {
+                postcard::serialize_with_flavor(&replica.provenance, bytes)
             }
             _ => Ok(bytes),
         }
@@ -66,9 +66,9 @@ impl RecoveryMessage {
     pub(super) fn decode(payload: &[u8]) -> Result<(PeerId, Self), DecodeError> {
         let ((sender, mut message), rest) = postcard::take_from_bytes::<(PeerId, Self)>(payload)?;
         if let Step::State { replica, .. } = &mut message.0
-            && !rest.is_empty()
+            && replica.condition.has_provenance()
         {
-            replica.provenance = Some(postcard::from_bytes(rest)?);
+            replica.provenance = postcard::from_bytes(rest)?;
         }
         Ok((sender, message))
     }
@@ -115,6 +115,13 @@ pub(crate) enum Condition {
     SetAside,
 }
 
+impl Condition {
+    /// Whether a server in this condition has a replica whose history it can state.
+    const fn has_provenance(self) -> bool {
+        !matches!(self, Self::NoReplica | Self::AwaitsMetaGroup)
+    }
+}
+
 /// The state of one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Replica {
@@ -141,9 +148,9 @@ pub(crate) struct Replica {
     /// Whether its log and its state machine are readable and complete.
     pub(crate) is_complete: bool,
     pub(crate) stream: Option<Messages>,
-    /// `None` from a server of release 0.3.0.
+    /// It follows the other fields, unless the server has no replica to describe.
     #[serde(skip)]
-    pub(crate) provenance: Option<Provenance>,
+    pub(crate) provenance: Provenance,
 }
 
 /// The term and index of a record. Within one history, the greater is the newer.
@@ -256,19 +263,32 @@ pub(crate) struct StuckReplica {
 mod tests {
     use super::*;
 
+    fn state(condition: Condition, provenance: Provenance) -> RecoveryMessage {
+        let replica = Replica { condition, provenance, ..Replica::default() };
+        RecoveryMessage(Step::State { group: "G".into(), nonce: 1, replica })
+    }
+
     #[test]
-    fn a_provenance_follows_the_state_that_the_previous_release_reads() {
+    fn the_state_of_a_replica_needs_its_provenance() {
         let point = LogPoint { term: Term::new(3), index: Index::new(7) };
-        let past =
+        let provenance =
             Provenance { written: point, leads: true, kept: Some(point), ..Provenance::default() };
+        let (sender, message) = (PeerId::from_name("n1"), state(Condition::Intact, provenance));
+        let fields = postcard::to_vec(&(sender, &message)).unwrap();
+        let bytes = message.encode(sender).unwrap();
+        assert_eq!(bytes, [&fields[..], &[3, 7, 1, 0, 0, 0, 0, 1, 3, 7, 0]].concat());
+        assert_eq!(RecoveryMessage::decode(&bytes), Ok((sender, message)));
+        assert!(RecoveryMessage::decode(&fields).is_err());
+    }
+
+    #[test]
+    fn a_server_without_a_replica_states_no_provenance() {
         let sender = PeerId::from_name("n1");
-        let state = |provenance| {
-            let replica = Replica { provenance, ..Replica::default() };
-            RecoveryMessage(Step::State { group: "G".into(), nonce: 1, replica })
-        };
-        let [old, new] = [None, Some(past)].map(|past| state(past).encode(sender).unwrap());
-        assert_eq!(new, [&old[..], &[3, 7, 1, 0, 0, 0, 0, 1, 3, 7, 0]].concat());
-        assert_eq!(RecoveryMessage::decode(&old), Ok((sender, state(None))));
-        assert_eq!(RecoveryMessage::decode(&new), Ok((sender, state(Some(past)))));
+        for condition in [Condition::NoReplica, Condition::AwaitsMetaGroup] {
+            let message = state(condition, Provenance::default());
+            let fields = postcard::to_vec(&(sender, &message)).unwrap();
+            assert_eq!(message.encode(sender).unwrap(), fields);
+            assert_eq!(RecoveryMessage::decode(&fields), Ok((sender, message)));
+        }
     }
 }
