@@ -413,13 +413,3 @@ pub enum Answer {
     /// not send it to NATS clients, but may send it to its own.
     Silent(Bytes),
 }
-
-impl Answer {
-    /// Turns a JSON response into a silent one if `silent` is set.
-    pub(crate) fn silent_if(self, silent: bool) -> Self {
-        match self {
-            Self::Json(json) if silent => Self::Silent(json),
-            other => other,
-        }
-    }
-}

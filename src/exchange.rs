@@ -25,12 +25,12 @@ use crate::cluster::committed::{Committed, Served};
 use crate::cluster::headroom::Headroom;
 use crate::cluster::meta::Changes;
 use crate::cluster::servers::{Resources, Servers};
-use crate::command::Command;
 use crate::event::Request;
 use crate::ids::{GroupId, GroupName, Index, PeerId, RequestId, Term};
 use crate::internal::cluster_facts::ClusterFacts;
 use crate::internal::contacts::Contacts;
 use crate::internal::fitness::Fitness;
+use crate::internal::response::Response;
 use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::options::{ConfiguredStream, ServerOptions};
 use crate::raft::Members;
@@ -75,8 +75,8 @@ pub(crate) enum ToShard {
     Recovery(PeerId, Box<RecoveryMessage>),
     /// This account's barrier is passed.
     Passed(String),
-    /// The answer to a [`ToCoordinator::Request`], or its outcome.
-    Response(Box<Command>),
+    /// The response to a [`ToCoordinator::Request`].
+    Response(RequestId, Box<Response>),
     RestoreRefused(Box<RestoreChange>, ApiError),
     /// An advisory for operators.
     Advisory {
@@ -280,8 +280,6 @@ pub(crate) struct MetaRequest {
     pub(crate) id: RequestId,
     pub(crate) group: GroupId,
     pub(crate) request: Request,
-    /// Whether it gets a typed outcome.
-    pub(crate) is_typed: bool,
     /// The reply subject of a NATS client that the assigned group responds to, or empty.
     pub(crate) reply: String,
 }

@@ -252,7 +252,7 @@ mod tests {
     /// Has the coordinator perform a request while the shard hears nothing. Returns whether it wrote a snapshot.
     fn without_shard(Rig { node, disk, .. }: &mut Rig, request: Request) -> bool {
         let (id, group, reply) = (RequestId::ZERO, GroupId(0), "".into());
-        let request = MetaRequest { id, group, request, is_typed: false, reply };
+        let request = MetaRequest { id, group, request, reply };
         node.coordinate(|it| it.hear(ToCoordinator::Request(request.into())));
         node.coordinate(Coordinator::run);
         let has_snapshot = node

@@ -154,10 +154,7 @@ impl Shard {
                 _ = Tickets::confirm(groups, ticket, choice, includes_meta)
             }
             ToShard::Recovery(from, message) => recovery::receive(groups, from, *message),
-            ToShard::Response(command) => match *command {
-                Command::Answer { id, answer } => groups.out.answer(id, answer),
-                outcome => groups.out.push(outcome),
-            },
+            ToShard::Response(id, response) => groups.out.answer(id, *response),
             ToShard::Published(message) => _ = self.dispatch(*message),
             ToShard::Sibling(message) => jetstream.hear_sibling(groups, *message),
             ToShard::Committed(_)

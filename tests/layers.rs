@@ -40,6 +40,7 @@ const LAYERS: &[&str] = &[
     "budget",
     "resend",
     "open_batches",
+    "response",
     "submitted",
     "filter_tree",
     "credits",

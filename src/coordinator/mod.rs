@@ -269,15 +269,10 @@ impl Coordinator {
             ToCoordinator::Measured(used, headroom) => self.report.send(host, used, headroom),
             ToCoordinator::Found(findings) => self.api.found(host, findings),
             ToCoordinator::Surveyed(listing) => self.surveys.respond(host, *listing),
-            ToCoordinator::Request(it) => {
-                if it.is_typed {
-                    host.groups.out.submitted.insert(it.id, it.group, &it.request);
-                }
-                match it.request.is_rescue() {
-                    true => self.surveys.begin(host, it.id, it.request),
-                    false => self.api.request(host, *it),
-                }
-            }
+            ToCoordinator::Request(it) => match it.request.is_rescue() {
+                true => self.surveys.begin(host, it.id, it.request),
+                false => self.api.request(host, *it),
+            },
             ToCoordinator::Restore(change) => restore::propose(host, change),
             ToCoordinator::Propose(entry) => {
                 host.with(|it, cx| _ = it.forward_assignment(cx, &entry))
@@ -336,16 +331,15 @@ impl Coordinator {
         self.settle();
     }
 
-    /// Drain the commands before the messages. A response becomes a message, since the shard has its client.
+    /// Drain the commands before the messages. The responses then become messages, since the shard has
+    /// their requesters.
     pub(crate) fn next_command(&mut self) -> Option<Command> {
-        loop {
-            match self.host.groups.out.pop()? {
-                response @ (Command::Answer { .. } | Command::Outcome { .. }) => {
-                    self.host.tell(ToShard::Response(response.into()))
-                }
-                command => return Some(command),
-            }
+        let MetaHost { groups: Groups { out, .. }, mail, .. } = &mut self.host;
+        while let Some((id, response)) = out.for_shard.as_mut().and_then(|queue| queue.pop_front())
+        {
+            mail.push_back(ToShard::Response(id, response.into()));
         }
+        out.pop()
     }
 
     pub(crate) fn next_message(&mut self) -> Option<ToShard> {

@@ -7,7 +7,6 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::Answer;
 use crate::event::Request;
 use crate::exchange::{Choice, Listing, ToShard};
 use crate::groups::Groups;
@@ -15,6 +14,7 @@ use crate::groups::meta_host::MetaHost;
 use crate::groups::recovery::{self, MAX_LISTED, MAX_OPEN, Tickets, assigned_name, server_name};
 use crate::ids::{Index, PeerId, RequestId};
 use crate::internal::api_json::read_required;
+use crate::internal::response::Response;
 use crate::internal::sorted::{SortedMap, SortedSet, sort_by};
 use crate::replica::send;
 use crate::time::Time;
@@ -89,7 +89,7 @@ impl Parameters {
 
 /// nats-server's response to `META.RESCUE`, with the list.
 #[derive(Serialize)]
-struct Response<'a> {
+struct RescueResponse<'a> {
     #[serde(rename = "type")]
     kind: ResponseType,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -103,7 +103,7 @@ struct Response<'a> {
     offline: Vec<String>,
 }
 
-impl<'a> Response<'a> {
+impl<'a> RescueResponse<'a> {
     fn new(groups: &'a Groups, error: Option<ApiError>, list: &'a StuckList) -> Self {
         Self {
             kind: ResponseType::MetaRescue,
@@ -116,8 +116,12 @@ impl<'a> Response<'a> {
         }
     }
 
-    fn encode(self) -> Answer {
-        Answer::Json(serde_json::to_vec(&self).unwrap_or_default().into())
+    fn encode(self) -> Response {
+        let json = serde_json::to_vec(&self).unwrap_or_default();
+        match self.error {
+            Some(error) => Response::failure(error, json.into()),
+            None => Response::done(json),
+        }
     }
 }
 
@@ -132,7 +136,8 @@ impl Surveys {
         let (confirm, only, keep) = match read {
             Ok(Parameters { dry_run, group, keep, .. }) => (!dry_run, group, keep),
             Err(error) => {
-                let refusal = Response::new(groups, Some(error), &StuckList::default()).encode();
+                let refusal =
+                    RescueResponse::new(groups, Some(error), &StuckList::default()).encode();
                 return groups.out.answer(request, refusal);
             }
         };
@@ -198,10 +203,10 @@ impl Surveys {
             let why = objection(host, &survey).filter(|_| survey.confirm);
             let error = why.map(|why| ApiError::CLUSTER_RESCUE.with(&[("err", &why)]));
             let consents = survey.confirm && error.is_none();
-            let response = Response {
+            let response = RescueResponse {
                 offline: offline(host, &survey),
                 unreachable: survey.awaited.iter().map(|it| server_name(groups, it)).collect(),
-                ..Response::new(groups, error, &survey.list)
+                ..RescueResponse::new(groups, error, &survey.list)
             };
             let response = response.encode();
             host.groups.out.answer(survey.request, response);

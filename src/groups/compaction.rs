@@ -4,15 +4,12 @@ use alloc::boxed::Box;
 use alloc::format;
 use core::mem::replace;
 
-use bytes::Bytes;
-
-use super::error_answer;
 use super::group::{Group, StateMachine};
 use super::memory::Thresholds;
 use crate::cluster::meta::Meta;
-use crate::command::Answer;
 use crate::ids::Index;
 use crate::internal::context::Context;
+use crate::internal::response::Response;
 use crate::raft::{LogMemory, Raft};
 use crate::stream::Stream;
 use crate::time::{Duration, Time};
@@ -121,7 +118,7 @@ impl Group {
                     Some(false) => {
                         let description = "the state machine did not complete a snapshot".into();
                         let error = ApiError { description, ..ApiError::CLUSTER_NOT_AVAIL };
-                        let fail = |id| context.out.answer(id, error_answer(error.clone()));
+                        let fail = |id| context.out.answer(id, Response::error(error.clone()));
                         return self.snapshot_requests.drain(..).for_each(fail);
                     }
                 }
@@ -141,7 +138,7 @@ impl Group {
         for id in self.snapshot_requests.drain(..) {
             let answer =
                 format!("{{\"compacted\":{}}}", self.member.raft.status().first.previous());
-            context.out.answer(id, Answer::Json(Bytes::from(answer.into_bytes())));
+            context.out.answer(id, Response::done(answer));
         }
     }
 }

@@ -8,12 +8,13 @@ use bytes::Bytes;
 use serde_json::json;
 
 use super::group::{Group, StateMachine, done};
-use super::{error_answer, refusal};
-use crate::command::{Answer, Report};
+use super::refusal;
+use crate::command::Report;
 use crate::consumer::{Consumer, ConsumerError, Decided};
 use crate::event::ConsumerAction;
 use crate::ids::RequestId;
 use crate::internal::context::Context;
+use crate::internal::response::Response;
 use crate::raft::Committed;
 use crate::wire::{AckPolicy, ApiError, ConsumerOp, ConsumerState, EntryKind};
 
@@ -51,13 +52,13 @@ impl Group {
         let step = match consumer.decide(context.wall_time(), action, context.limits) {
             Ok(Some(step)) => step,
             Ok(None) => return context.out.answer(id, done()),
-            Err(error) => return context.out.answer(id, error_answer(error)),
+            Err(error) => return context.out.answer(id, Response::error(error)),
         };
         let entry = step.to_bytes();
         let encode = |buffer: &mut Vec<u8>| buffer.extend_from_slice(&entry);
         match self.member.raft.propose(context, EntryKind::Normal, entry.len(), encode) {
             Ok(()) => consumer.proposed(id, step),
-            Err(error) => context.out.answer(id, error_answer(refusal(error))),
+            Err(error) => context.out.answer(id, Response::error(refusal(error))),
         }
     }
 
@@ -105,7 +106,7 @@ impl Group {
     pub(super) fn consumer_leadership_changed(&mut self, context: &mut Context<'_>, leads: bool) {
         let StateMachine::Consumer(consumer) = &mut self.machine else { return };
         for request in consumer.leadership_lost() {
-            context.out.answer(request, error_answer(ApiError::CLUSTER_NOT_AVAIL));
+            context.out.answer(request, Response::error(ApiError::CLUSTER_NOT_AVAIL));
         }
         if leads {
             consumer.leadership_gained();
@@ -127,7 +128,7 @@ fn restore(consumer: &mut Consumer, state: &[u8], leads: bool) -> Result<(), Con
 }
 
 /// The response to a committed action.
-fn outcome(consumer: &Consumer, decided: &Decided) -> Answer {
+fn outcome(consumer: &Consumer, decided: &Decided) -> Response {
     let ConsumerOp::Delivered { consumer: delivery, stream, count, .. } = &decided.step else {
         return done();
     };
@@ -139,5 +140,5 @@ fn outcome(consumer: &Consumer, decided: &Decided) -> Answer {
     if consumer.exceeds(*count) {
         response["exceeded"] = true.into();
     }
-    Answer::Json(Bytes::from(response.to_string().into_bytes()))
+    Response::done(response.to_string())
 }

@@ -9,10 +9,11 @@ use super::group::{Group, StateMachine};
 use super::recovery::{after_read, revive};
 use super::step::Effect;
 use super::view::View;
-use super::{Groups, error_answer, review_memory};
+use super::{Groups, review_memory};
 use crate::event::{Event, Failure, Request, Routed, StateMachineEvent};
 use crate::exchange::{PeerMessage, ToCoordinator};
 use crate::ids::{GroupId, RequestId};
+use crate::internal::response::Response;
 use crate::subject::Subject;
 use crate::time::Duration;
 use crate::wire::ApiError;
@@ -225,13 +226,13 @@ impl Groups {
     /// Passes a request to one of these groups.
     pub(crate) fn request(&mut self, id: RequestId, group: GroupId, request: Request) {
         if self.group_at(group).is_none() {
-            return self.out.answer(id, error_answer(ApiError::STREAM_NOT_FOUND));
+            return self.out.answer(id, Response::error(ApiError::STREAM_NOT_FOUND));
         }
         if View::is_fenced(self, group)
             && needs_lease(&request)
             && self.group_at(group).is_some_and(|it| it.member.raft.leads())
         {
-            return self.out.answer(id, error_answer(ApiError::CLUSTER_NOT_AVAIL));
+            return self.out.answer(id, Response::error(ApiError::CLUSTER_NOT_AVAIL));
         }
         if let Request::Linearizable(query) = request {
             let max = self.common.options.linearizable_reads;

@@ -15,21 +15,22 @@ use super::member_settings::MemberSettings;
 use super::membership::Changes;
 use super::plain::{Plain, refuse_state};
 use super::recovery;
+use super::refusal;
 use super::resizing::ResizeTarget;
 use super::routing::{NEVER, Routing};
 use super::step::Effect;
 use super::stream::Renewal;
 use super::succession::{Goal, Succession};
 use super::totals::Summand;
-use super::{error_answer, refusal};
 use crate::cluster::info_request::Topic;
 use crate::cluster::meta::{self, Meta};
-use crate::command::{Answer, Leadership, Report};
+use crate::command::{Leadership, Report};
 use crate::config::{GroupConfig, GroupKind};
 use crate::consumer::{self, Consumer};
 use crate::event::{AsideCopy, Damaged, Failure, Opened, Request, StoreMark};
 use crate::ids::{GroupId, GroupName, Index, LoadId, PeerId, RequestId, Term};
 use crate::internal::context::Context;
+use crate::internal::response::Response;
 use crate::internal::usage::AccountNumber;
 use crate::limits::Limits;
 use crate::raft::{self, Change, Raft, StateForm, Status};
@@ -453,11 +454,11 @@ impl Group {
                 let kind = ResponseType::StreamLeaderStepDown;
                 let answer = if self.member.raft.leader() == Some(self.member.raft.me()) {
                     Succession::begin(self, context, Goal::StepDown(to));
-                    ApiResponse::success(kind)
+                    Response::done(ApiResponse::success(kind).to_bytes())
                 } else {
-                    ApiResponse::error(kind, refusal(raft::ProposeError::NotLeader))
+                    Response::refusal(kind, refusal(raft::ProposeError::NotLeader))
                 };
-                context.out.answer(id, Answer::Json(answer.to_bytes()));
+                context.out.answer(id, answer);
             }
             (_, Request::AddPeer { peer }) => self.change_members(context, id, Change::Add(peer)),
             (_, Request::RemovePeer { peer }) => {
@@ -466,7 +467,7 @@ impl Group {
             (_, Request::Campaign) => {
                 let answer = match self.member.raft.campaign_now(context) {
                     true => done(),
-                    false => error_answer(ApiError::BAD_REQUEST),
+                    false => Response::error(ApiError::BAD_REQUEST),
                 };
                 context.out.answer(id, answer);
             }
@@ -476,7 +477,7 @@ impl Group {
             }
             (StateMachine::Plain(plain), Request::Forward { payload }) => {
                 if let Err(error) = plain.tenure.check(context) {
-                    return context.out.answer(id, error_answer(error));
+                    return context.out.answer(id, Response::error(error));
                 }
                 let taken = if self.member.raft.leads() {
                     let encode = |buffer: &mut Vec<u8>| buffer.extend_from_slice(&payload);
@@ -486,7 +487,8 @@ impl Group {
                 } else {
                     self.member.raft.forward(context, payload)
                 };
-                let answer = taken.map_or_else(|error| error_answer(refusal(error)), |()| done());
+                let answer =
+                    taken.map_or_else(|error| Response::error(refusal(error)), |()| done());
                 context.out.answer(id, answer);
             }
             (
@@ -496,23 +498,23 @@ impl Group {
                 if let Err(error) =
                     plain.propose(context, &mut self.member.raft, (id, NEVER), &payload)
                 {
-                    context.out.answer(id, error_answer(error));
+                    context.out.answer(id, Response::error(error));
                 }
             }
             (StateMachine::Plain(plain), Request::ProposeBatch { mut entries }) => {
                 if let Err(error) =
                     plain.propose_batch(context, &mut self.member.raft, id, &mut entries)
                 {
-                    context.out.answer(id, error_answer(error));
+                    context.out.answer(id, Response::error(error));
                 }
             }
             (_, Request::Info) => {
                 let info = self.describe(context, names);
-                context.out.answer(id, Answer::Json(info));
+                context.out.answer(id, Response::done(info));
             }
             (StateMachine::Meta(_), Request::Forward { payload }) => {
                 let taken = self.forward_assignment(context, &payload);
-                let answer = taken.map_or_else(error_answer, |()| done());
+                let answer = taken.map_or_else(Response::error, |()| done());
                 context.out.answer(id, answer);
             }
             (StateMachine::Plain(plain), Request::Snapshot) => {
@@ -523,7 +525,7 @@ impl Group {
                 self.routing.announce_at = Some(context.now);
                 context.out.answer(id, done());
             }
-            (_, Request::Learn) => context.out.answer(id, error_answer(ApiError::BAD_REQUEST)),
+            (_, Request::Learn) => context.out.answer(id, Response::error(ApiError::BAD_REQUEST)),
             (_, Request::Routed(request)) => self.route(context, id, request),
             (StateMachine::Meta(_), Request::Snapshot) => {
                 self.snapshot_meta(context);
@@ -538,7 +540,7 @@ impl Group {
             }
             (StateMachine::Stream(_), request) => self.handle_stream_request(context, id, request),
             (StateMachine::Plain(_) | StateMachine::Meta(_) | StateMachine::Consumer(_), _) => {
-                context.out.answer(id, error_answer(ApiError::BAD_REQUEST));
+                context.out.answer(id, Response::error(ApiError::BAD_REQUEST));
             }
         }
     }
@@ -725,7 +727,7 @@ impl Group {
     /// more writes.
     pub(super) fn close(&mut self, context: &mut Context<'_>) {
         self.member.raft.wake(context);
-        let not_available = || error_answer(ApiError::CLUSTER_NOT_AVAIL);
+        let not_available = || Response::error(ApiError::CLUSTER_NOT_AVAIL);
         match &mut self.machine {
             StateMachine::Plain(plain) => plain.leadership_lost(context.out),
             StateMachine::Stream(stream) => stream.close(context),
@@ -744,6 +746,6 @@ impl Group {
 }
 
 /// The success response for a request that has no response format of its own.
-pub(super) fn done() -> Answer {
-    Answer::Json(Bytes::from_static(b"{\"success\":true}"))
+pub(super) fn done() -> Response {
+    Response::done(Bytes::from_static(b"{\"success\":true}"))
 }

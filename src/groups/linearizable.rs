@@ -3,17 +3,16 @@
 
 use alloc::collections::VecDeque;
 
-use bytes::Bytes;
-
 use super::group::{Group, StateMachine};
-use super::plain::{Tenure, index_answer};
-use super::{error_answer, refusal};
+use super::plain::Tenure;
+use super::refusal;
 use crate::canary::inject_bug;
 use crate::cluster::configs::LINEARIZABLE;
-use crate::command::{Answer, Success};
+use crate::command::Success;
 use crate::event::{Query, Request};
 use crate::ids::RequestId;
 use crate::internal::context::Context;
+use crate::internal::response::Response;
 use crate::raft::ReadIndex;
 use crate::wire::{ApiError, StreamConfig};
 
@@ -32,7 +31,7 @@ impl Queries {
 enum Waiting {
     Query(Query),
     /// The response to a publish that expects another last message.
-    Refusal(Bytes),
+    Refusal(Response),
 }
 
 impl StreamConfig {
@@ -62,7 +61,7 @@ impl Group {
         };
         match begun {
             Ok(read) => self.queries.0.push_back((id, read, Waiting::Query(query))),
-            Err(error) => context.out.answer(id, error_answer(error)),
+            Err(error) => context.out.answer(id, Response::error(error)),
         }
     }
 
@@ -75,8 +74,8 @@ impl Group {
         {
             match (readable, waiting) {
                 (Ok(_), Waiting::Query(query)) => self.answer_query(context, id, query),
-                (Ok(_), Waiting::Refusal(json)) => context.out.answer(id, Answer::Json(json)),
-                (Err(error), _) => context.out.answer(id, error_answer(refusal(error))),
+                (Ok(_), Waiting::Refusal(response)) => context.out.answer(id, response),
+                (Err(error), _) => context.out.answer(id, Response::error(refusal(error))),
             }
         }
     }
@@ -84,14 +83,14 @@ impl Group {
     /// Begins a read for each of the stream's refusals. The backlog of NATS clients bounds them.
     fn queue_refusals(&mut self, context: &mut Context<'_>) {
         let StateMachine::Stream(stream) = &mut self.machine else { return };
-        while let Some((id, json)) = stream.unconfirmed.pop_front() {
+        while let Some((id, response)) = stream.unconfirmed.pop_front() {
             inject_bug!(context.limits, StaleRefusal, {
-                context.out.answer(id, Answer::Json(json));
+                context.out.answer(id, response);
                 continue;
             });
             match self.member.raft.begin_read(context) {
-                Ok(read) => self.queries.0.push_back((id, read, Waiting::Refusal(json))),
-                Err(error) => context.out.answer(id, error_answer(refusal(error))),
+                Ok(read) => self.queries.0.push_back((id, read, Waiting::Refusal(response))),
+                Err(error) => context.out.answer(id, Response::error(refusal(error))),
             }
         }
     }
@@ -100,9 +99,7 @@ impl Group {
         let request = match query {
             Query::Barrier => {
                 let index = self.member.raft.applies().last_handed_out();
-                return context
-                    .out
-                    .succeed(id, Success::Readable { index }, || index_answer(index));
+                return context.out.answer(id, Success::Readable { index }.into());
             }
             Query::Messages { first, max_messages, bytes } => {
                 Request::Read { first, most: max_messages, bytes }
@@ -115,7 +112,7 @@ impl Group {
     /// Fails the waiting reads of a group that closes.
     pub(super) fn close_queries(&mut self, context: &mut Context<'_>) {
         for (id, ..) in self.queries.0.drain(..) {
-            context.out.answer(id, error_answer(ApiError::CLUSTER_NOT_LEADER));
+            context.out.answer(id, Response::error(ApiError::CLUSTER_NOT_LEADER));
         }
     }
 }

@@ -3,14 +3,12 @@
 use alloc::format;
 use alloc::vec::Vec;
 
-use bytes::Bytes;
-
 use super::group::Group;
 use crate::cluster::assignments::Assignments;
 use crate::cluster::servers::Servers;
-use crate::command::Answer;
 use crate::ids::{PeerId, RequestId};
 use crate::internal::context::Context;
+use crate::internal::response::Response;
 use crate::raft::{Change, ChangeError, ChangeState, Raft};
 use crate::time::Time;
 use crate::wire::{ApiError, ApiResponse, ResponseType};
@@ -41,7 +39,9 @@ impl Changes {
         change: Change,
     ) {
         if self.waiting.len() >= context.limits.changes_waiting {
-            return answer(context, request, change, Err(ApiError::INSUFFICIENT_RESOURCES));
+            return context
+                .out
+                .answer(request, response_to(change, Err(ApiError::INSUFFICIENT_RESOURCES)));
         }
         let begun = match (raft.change_members(context, change), change) {
             // If forwarded, the removal would appear to be committed immediately.
@@ -61,14 +61,16 @@ impl Changes {
         };
         match begun {
             Ok(until) => self.waiting.push(Waiting { request, change, until }),
-            Err(error) => answer(context, request, change, Err(refusal(error))),
+            Err(error) => context.out.answer(request, response_to(change, Err(refusal(error)))),
         }
     }
 
     /// Records a request for a change that is in progress.
     pub(super) fn join(&mut self, context: &mut Context<'_>, request: RequestId, change: Change) {
         if self.waiting.len() >= context.limits.changes_waiting {
-            return answer(context, request, change, Err(ApiError::INSUFFICIENT_RESOURCES));
+            return context
+                .out
+                .answer(request, response_to(change, Err(ApiError::INSUFFICIENT_RESOURCES)));
         }
         self.waiting.push(Waiting { request, change, until: None });
     }
@@ -83,13 +85,14 @@ impl Changes {
                 }
                 (ChangeState::Failed, None) => {
                     // The next leader may have the record of the change.
-                    context.out.submitted.may_take_effect(waiting.request);
-                    Err(ApiError::CLUSTER_NOT_LEADER)
+                    let response = response_to(waiting.change, Err(ApiError::CLUSTER_NOT_LEADER));
+                    context.out.answer(waiting.request, response.in_doubt());
+                    return false;
                 }
                 (_, Some(until)) if context.now >= until => Err(ApiError::CLUSTER_NOT_AVAIL),
                 _ => return true,
             };
-            answer(context, waiting.request, waiting.change, outcome);
+            context.out.answer(waiting.request, response_to(waiting.change, outcome));
             false
         });
     }
@@ -124,7 +127,7 @@ impl Group {
                 self.member.raft.leads().then(|| self.servers(context.now, context.timers))
             && let Err(error) = check_server_removal(meta.assignments(), servers.as_ref(), peer)
         {
-            return context.out.answer(id, super::error_answer(error));
+            return context.out.answer(id, Response::error(error));
         }
         if let (Change::Add(peer), None) = (change, self.member.raft.joining())
             && let Some(stream) = self.stream_mut()
@@ -157,26 +160,15 @@ pub(crate) fn check_server_removal(
     }
 }
 
-fn answer(
-    context: &mut Context<'_>,
-    request: RequestId,
-    change: Change,
-    outcome: Result<(), ApiError>,
-) {
-    let json = match (change, outcome) {
-        (Change::Remove(_), Ok(())) => {
-            ApiResponse::success(ResponseType::StreamRemovePeer).to_bytes()
-        }
-        (Change::Remove(_), Err(error)) => {
-            ApiResponse::error(ResponseType::StreamRemovePeer, error).to_bytes()
-        }
+fn response_to(change: Change, outcome: Result<(), ApiError>) -> Response {
+    let removal = ResponseType::StreamRemovePeer;
+    match (change, outcome) {
+        (Change::Remove(_), Ok(())) => Response::done(ApiResponse::success(removal).to_bytes()),
+        (Change::Remove(_), Err(error)) => Response::refusal(removal, error),
         // nats-server has no such request: its leaders add any peer that they have caught up.
-        (Change::Add(_), Ok(())) => Bytes::from_static(b"{\"success\":true}"),
-        (Change::Add(_), Err(error)) => {
-            return context.out.answer(request, super::error_answer(error));
-        }
-    };
-    context.out.answer(request, Answer::Json(json));
+        (Change::Add(_), Ok(())) => super::group::done(),
+        (Change::Add(_), Err(error)) => Response::error(error),
+    }
 }
 
 fn refusal(error: ChangeError) -> ApiError {

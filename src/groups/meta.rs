@@ -13,10 +13,10 @@ use super::refusal as not_proposed;
 use crate::cluster::meta::{Meta, decode};
 use crate::cluster::servers::Servers;
 use crate::cluster::snapshot_steps::SnapshotSteps;
-use crate::command::{Answer, Report};
+use crate::command::Report;
 use crate::ids::{LoadId, PeerId};
-use crate::internal::api_json;
 use crate::internal::context::Context;
+use crate::internal::response::Response;
 use crate::internal::work::Scheduler;
 use crate::limits::{Limits, Timers};
 use crate::raft::Committed;
@@ -163,8 +163,8 @@ impl Group {
     pub(super) fn meta_leadership_changed(&mut self, context: &mut Context<'_>, leads: bool) {
         let StateMachine::Meta(meta) = &mut self.machine else { return };
         for one in meta.leadership_lost() {
-            let answer = api_json::refusal(one.kind, ApiError::CLUSTER_NOT_AVAIL);
-            context.out.answer(one.request, Answer::Json(answer));
+            let answer = Response::refusal(one.kind, ApiError::CLUSTER_NOT_AVAIL);
+            context.out.answer(one.request, answer);
         }
         if leads {
             meta.leadership_gained(context.now);

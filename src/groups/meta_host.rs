@@ -12,7 +12,6 @@ use crate::event::Opened;
 use crate::exchange::ToShard;
 use crate::ids::PeerId;
 use crate::internal::context::Context;
-use crate::internal::submitted::Submitted;
 use crate::raft::Founding;
 use crate::setup::Setup;
 use crate::time::Time;
@@ -40,7 +39,7 @@ impl MetaHost {
 
     pub(crate) fn new(now: Time, config: Config, setup: &Setup) -> Self {
         let mut groups = Groups::new(now, config, setup, None);
-        groups.out.submitted = Submitted::of_coordinator();
+        groups.out.serve_coordinator();
         Self { groups, mail: VecDeque::new(), is_view_stale: true }
     }
 

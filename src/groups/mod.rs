@@ -74,7 +74,6 @@ use self::stretch::Stretch;
 use self::timers::Timers;
 use self::view::View;
 use crate::canary::inject_bug;
-use crate::command::Answer;
 use crate::config::{Config, GroupKind};
 use crate::consumer::Consumer;
 use crate::exchange::ToCoordinator;
@@ -94,7 +93,7 @@ use crate::setup::Setup;
 use crate::stream::Stream;
 use crate::time::Time;
 use crate::wake::{Wake, earliest};
-use crate::wire::{ApiError, ClientInfo, PublishAckResponse};
+use crate::wire::{ApiError, ClientInfo};
 
 /// Borrows the fields of [`Groups`] that make up a [`Context`] for an account. Unlike a method, it
 /// leaves the other fields free.
@@ -399,11 +398,6 @@ impl Groups {
             self.with_stream(group, |stream, cx| stream.budget_available(cx, token));
         }
     }
-}
-
-/// An error response without a stream name: `{"error":{…}}`.
-pub(crate) fn error_answer(error: ApiError) -> Answer {
-    Answer::Json(PublishAckResponse { error: Some(error), ..Default::default() }.to_bytes())
 }
 
 /// The API error for a rejected proposal.

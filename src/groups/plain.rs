@@ -7,14 +7,15 @@ use bytes::Bytes;
 
 use super::group::StateMachine;
 use super::lag::Lag;
+use super::refusal;
 use super::routing::{LABEL, NEVER};
 use super::sweep::Sweep;
-use super::{error_answer, refusal};
-use crate::command::{Answer, CheckpointUpdate, Command, Report, Success};
+use crate::command::{CheckpointUpdate, Command, Report, Success};
 use crate::event::SessionCapacity;
 use crate::ids::{GroupId, Index, RequestId};
 use crate::internal::context::Context;
 use crate::internal::outbox::Outbox;
+use crate::internal::response::Response;
 use crate::machine::{SessionId, identity_of};
 use crate::raft::{Committed, Installed, Raft};
 use crate::time::Time;
@@ -183,7 +184,7 @@ impl Plain {
             let late =
                 self.waiting.iter_mut().filter_map(|it| it.take_if(|it| it.until <= context.now));
             late.for_each(|it| {
-                context.out.answer(it.id, error_answer(ApiError::CLUSTER_NOT_AVAIL))
+                context.out.answer(it.id, Response::error(ApiError::CLUSTER_NOT_AVAIL))
             });
             self.sweep = Sweep::after(context, self.waiting.iter().flatten().map(|it| it.until));
         }
@@ -290,15 +291,14 @@ impl Plain {
     ) -> bool {
         let entries = committed.entry.entries.data_of(EntryKind::Normal);
         if own {
-            let (index, mut answer) = (committed.index, None);
+            let index = committed.index;
             for position in 0..entries.len() {
                 if let Some(Some(Proposal { id, batch, .. })) = self.waiting.pop_front() {
-                    let json = || answer.get_or_insert_with(|| index_answer(index)).clone();
                     let success = match batch {
                         None => Success::Committed { index, position },
                         Some(count) => Success::CommittedBatch { index, position, count },
                     };
-                    out.succeed(id, success, json);
+                    out.answer(id, success.into());
                 }
             }
         }
@@ -330,7 +330,7 @@ impl Plain {
     /// Fails all pending proposals. The next leader may or may not commit them.
     pub(super) fn leadership_lost(&mut self, out: &mut Outbox) {
         for Proposal { id, .. } in self.waiting.drain(..).flatten() {
-            out.answer(id, error_answer(ApiError::CLUSTER_NOT_AVAIL));
+            out.answer(id, Response::error(ApiError::CLUSTER_NOT_AVAIL));
         }
     }
 }
@@ -340,9 +340,4 @@ pub(super) fn refuse_state(context: &mut Context<'_>, group: GroupId, raft: &mut
     let why = format!("the state machine's data {why}: delete it, and restart the server");
     context.out.report(group, Report::ForeignState(why.clone()));
     raft.stop(context, why);
-}
-
-/// The JSON response that names a record: `{"index":n}`.
-pub(super) fn index_answer(index: Index) -> Answer {
-    Answer::Json(Bytes::from(format!("{{\"index\":{index}}}").into_bytes()))
 }

@@ -13,15 +13,16 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::group::{Group, StateMachine, done};
-use super::plain::{Tenure, index_answer};
+use super::plain::Tenure;
+use super::refusal;
 use super::sweep::Sweep;
-use super::{error_answer, refusal};
-use crate::command::{Answer, RequestError, Success};
+use crate::command::{RequestError, Success};
 use crate::event::{Call, Routed};
 use crate::ids::{Index, PeerId, RequestId, Term};
 use crate::internal::context::Context;
+use crate::internal::response::Response;
 use crate::internal::sorted::SortedMap;
-use crate::internal::submitted::{Caller, is_not_leader};
+use crate::internal::submitted::Caller;
 use crate::raft::{Change, ChangeState, Committed, ReadIndex};
 use crate::subject::Subject;
 use crate::time::Time;
@@ -126,7 +127,7 @@ impl Routing {
     pub(crate) fn refuse(&mut self, context: &mut Context<'_>, pending: Pending, error: ApiError) {
         match error.is(&ApiError::CLUSTER_NOT_LEADER) && pending.until != NEVER {
             true => self.retry(context, pending),
-            false => context.out.answer(pending.id, error_answer(error)),
+            false => context.out.answer(pending.id, Response::error(error)),
         }
     }
 
@@ -137,7 +138,7 @@ impl Routing {
         }
         let mut keeps = |pending: &Pending, error| {
             if pending.until <= now {
-                context.out.answer(pending.id, error_answer(error));
+                context.out.answer(pending.id, Response::error(error));
             }
             pending.until > now
         };
@@ -152,7 +153,7 @@ impl Routing {
     pub(super) fn snapshot_installed(&mut self, context: &mut Context<'_>) {
         let is_proposal = |it: &Pending| matches!(it.request, Routed::Propose { .. });
         for (_, (pending, _)) in self.sent.extract_if(.., |_, (it, _)| is_proposal(it)) {
-            context.out.answer(pending.id, error_answer(ApiError::CLUSTER_NOT_AVAIL));
+            context.out.answer(pending.id, Response::error(ApiError::CLUSTER_NOT_AVAIL));
         }
     }
 
@@ -170,7 +171,7 @@ impl Routing {
                 pending @ Pending { request: Routed::Propose { .. }, .. } => {
                     self.queued.push_back(pending);
                 }
-                other => context.out.answer(other.id, error_answer(ApiError::CLUSTER_NOT_AVAIL)),
+                other => context.out.answer(other.id, Response::error(ApiError::CLUSTER_NOT_AVAIL)),
             }
         }
         let (index, mut position) = (*index, 0);
@@ -181,7 +182,7 @@ impl Routing {
                 && let Some((pending, _)) = self.sent.remove(&u64::from_le_bytes(*serial))
             {
                 let success = Success::Committed { index, position };
-                context.out.succeed(pending.id, success, || index_answer(index));
+                context.out.answer(pending.id, success.into());
             }
             position += usize::from(kind == EntryKind::Normal);
         }
@@ -206,7 +207,7 @@ impl Group {
             None
         };
         if let Some(error) = refused {
-            context.out.answer(id, error_answer(error));
+            context.out.answer(id, Response::error(error));
         }
     }
 
@@ -262,11 +263,13 @@ impl Group {
             (Some(Call::Request { from: peer, term, serial, request }), Some(inbox)) => {
                 self.take_call(context, Caller { peer, inbox, serial }, term, &request);
             }
-            (Some(Call::Response { serial, json }), _) => match self.routing.sent.remove(&serial) {
-                Some((pending, _)) if is_not_leader(&json) => self.routing.retry(context, pending),
-                Some((pending, _)) => context.out.answer(pending.id, Answer::Json(json)),
-                None => {}
-            },
+            (Some(Call::Response { serial, json }), _) => {
+                let Some((pending, _)) = self.routing.sent.remove(&serial) else { return };
+                match Response::from_peer(json) {
+                    response if response.is_not_leader() => self.routing.retry(context, pending),
+                    response => context.out.answer(pending.id, response),
+                }
+            }
             (Some(Call::Progress { from, term, applied }), _)
                 if term == self.member.raft.term() =>
             {
@@ -313,12 +316,12 @@ impl Group {
             };
         }
         let id = context.out.submitted.unused_id();
-        context.out.submitted.insert_remote(id, self.id, caller);
+        context.out.submitted.insert_remote(id, caller);
         let begun = match self.member.raft.leads() {
             true => self.perform_routed(context, (id, NEVER), request),
             false => Err(ApiError::CLUSTER_NOT_LEADER),
         };
-        begun.unwrap_or_else(|error| context.out.answer(id, error_answer(error)));
+        begun.unwrap_or_else(|error| context.out.answer(id, Response::error(error)));
     }
 
     /// Sends the requests that have a leader, and completes the reads that are ready.
@@ -358,9 +361,7 @@ impl Group {
         {
             let index: Index = self.member.raft.applies().last_handed_out();
             match readable {
-                Ok(_) => context
-                    .out
-                    .succeed(pending.id, Success::Readable { index }, || index_answer(index)),
+                Ok(_) => context.out.answer(pending.id, Success::Readable { index }.into()),
                 Err(_) => self.routing.queued.push_back(pending),
             }
         }
@@ -409,7 +410,7 @@ impl Group {
                 Err(error) => Err(error),
             },
         };
-        sent.unwrap_or_else(|error| context.out.answer(pending.id, error_answer(error)));
+        sent.unwrap_or_else(|error| context.out.answer(pending.id, Response::error(error)));
         None
     }
 

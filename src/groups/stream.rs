@@ -6,11 +6,12 @@ use alloc::vec::Vec;
 use super::group::{Group, StateMachine};
 use super::step::Effect;
 use super::view::View;
-use super::{Groups, error_answer, refusal};
+use super::{Groups, refusal};
 use crate::command::Report;
 use crate::event::{Damaged, Request};
 use crate::ids::{GroupId, RequestId};
 use crate::internal::context::Context;
+use crate::internal::response::Response;
 use crate::internal::work::Scheduler;
 use crate::raft::Raft;
 use crate::stream::{Notice, Proposal, Stream};
@@ -61,7 +62,7 @@ impl Group {
                 "this replica may be of another history than the stream's"
             };
             let error = ApiError::STREAM_GENERAL.with(&[("err", &why)]);
-            return context.out.answer(id, error_answer(error));
+            return context.out.answer(id, Response::error(error));
         }
         if self.succession.is_some()
             && !is_read
@@ -69,7 +70,7 @@ impl Group {
             && !context.out.clients.owns(id)
         {
             // The driver's client asks the successor. NATS clients are held before they come here.
-            return context.out.answer(id, error_answer(ApiError::CLUSTER_NOT_LEADER));
+            return context.out.answer(id, Response::error(ApiError::CLUSTER_NOT_LEADER));
         }
         let StateMachine::Stream(stream) = &mut self.machine else { return };
         match request {
@@ -110,7 +111,7 @@ impl Group {
                 stream.snapshot(context);
                 self.snapshot_requests.push(id);
             }
-            _ => context.out.answer(id, error_answer(ApiError::BAD_REQUEST)),
+            _ => context.out.answer(id, Response::error(ApiError::BAD_REQUEST)),
         }
     }
 

@@ -15,9 +15,9 @@ use bytes::Bytes;
 use self::recent::Recent;
 use super::credits::Credits;
 use super::filter_tree::FilterTree;
-use crate::command::Answer;
 use crate::event::ClientMessage;
 use crate::ids::{GroupId, RequestId};
+use crate::internal::response::Response;
 use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::wire::ClientInfo;
 
@@ -160,7 +160,7 @@ pub(crate) struct ClientLink {
     /// The routes and queue groups of each subject.
     pub(super) routes: FilterTree<Vec<(Route, Bytes)>>,
     /// Responses to the requests that the node made for NATS clients.
-    pub(crate) answers: VecDeque<(RequestId, Answer)>,
+    pub(crate) answers: VecDeque<(RequestId, Response)>,
     /// The deliver subjects of the durable consumers that mirrors and sources in this cluster read.
     /// A NATS server would not pass these messages back.
     pub(crate) looped_subjects: SortedSet<Bytes>,

@@ -21,6 +21,7 @@ pub(crate) mod outbox;
 pub(crate) mod pairs;
 pub(crate) mod random;
 pub(crate) mod resend;
+pub(crate) mod response;
 pub(crate) mod sorted;
 pub(crate) mod stored_header;
 pub(crate) mod submitted;

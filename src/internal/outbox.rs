@@ -13,11 +13,10 @@ use bytes::{Bytes, BytesMut};
 
 use super::client_link::{ClientLink, Route};
 use super::hashed::HashMap;
-use crate::command::{
-    Answer, Command, Destination, LogChange, Report, SnapshotFile, StoreChange, Success,
-};
+use crate::command::{Command, Destination, LogChange, Report, SnapshotFile, StoreChange};
 use crate::event::StoreMark;
 use crate::ids::{ByteCount, GroupId, Index, LoadId, RequestId, Sequence, StoreId, WriteId};
+use crate::internal::response::Response;
 use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::internal::submitted::Submitted;
 use crate::subject::Subject;
@@ -44,6 +43,8 @@ pub struct Outbox {
     storing: VecDeque<(StoreId, GroupId)>,
     /// The requests that get a typed outcome.
     pub(crate) submitted: Submitted,
+    /// Only in the coordinator: the responses to the requests that a shard has passed on.
+    pub(crate) for_shard: Option<VecDeque<(RequestId, Response)>>,
     /// The buffer that the publish acks of all streams share.
     pub(crate) publish_acks: BytesMut,
     /// The NATS connection of the selected account's clients.
@@ -80,6 +81,12 @@ impl Outbox {
     /// Creates an empty outbox. The first id of each kind is 1.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Makes this the coordinator's outbox.
+    pub(crate) fn serve_coordinator(&mut self) {
+        self.submitted = Submitted::of_coordinator();
+        self.for_shard = Some(VecDeque::new());
     }
 
     /// Whether this bug is enabled.
@@ -309,27 +316,18 @@ impl Outbox {
         self.renumbered.remove(&id).unwrap_or(id)
     }
 
-    /// Responds to a client.
-    pub fn answer(&mut self, id: RequestId, answer: Answer) {
+    /// Responds to a request, in the form that its requester needs.
+    pub(crate) fn answer(&mut self, id: RequestId, response: Response) {
         if self.clients.owns(id) {
-            return self.answer_client(id, answer);
+            return self.answer_client(id, response);
         }
-        let command = self.submitted.complete(id, answer);
+        if let Some(for_shard) = &mut self.for_shard
+            && !self.submitted.contains(id)
+        {
+            return for_shard.push_back((id, response));
+        }
+        let command = self.submitted.complete(id, response);
         self.push(command);
-    }
-
-    /// Responds with `success` if the driver wants a typed outcome, and otherwise with `answer`.
-    pub(crate) fn succeed(
-        &mut self,
-        id: RequestId,
-        success: Success,
-        answer: impl FnOnce() -> Answer,
-    ) {
-        match self.submitted.succeed(id) {
-            Some(group) => self.push(Command::Outcome { id, group, outcome: Ok(success) }),
-            None if self.clients.owns(id) => self.answer_client(id, answer()),
-            None => self.push(Command::Answer { id, answer: answer() }),
-        }
     }
 
     /// Reports an event of interest to an operator.

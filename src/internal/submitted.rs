@@ -1,27 +1,23 @@
-//! The pending requests whose driver wants a typed outcome, and the translation of their answers.
-//!
-//! Groups respond in nats-server's JSON, which NATS clients need. They use error 10009 only for a
-//! request that they did not propose, and 10008 whenever a proposal's fate is unknown. Any other
-//! error means that the request had no effect, unless [`Submitted::may_take_effect`] was called.
+//! The pending requests that get a typed outcome: those of the driver, of the relay and of other replicas.
 
-use bytes::Bytes;
-use serde::Deserialize;
-
-use crate::command::{Answer, Command, Destination, Outcome, RequestError, Success};
+use crate::command::{Command, Destination, Outcome, RequestError, Success};
 use crate::event::{Call, Request};
-use crate::ids::{GroupId, PeerId, RequestId, Sequence};
+use crate::ids::{GroupId, PeerId, RequestId};
+use crate::internal::response::{Effect, IndexJson, Response};
 use crate::internal::sorted::SortedMap;
 use crate::subject::Subject;
 use crate::wire::{ApiError, PublishAckResponse};
 
-/// The pending requests of [`Event::Submit`](crate::event::Event::Submit).
+/// The pending requests that get a typed outcome.
 #[derive(Debug, Default)]
 pub(crate) struct Submitted {
-    pending: SortedMap<RequestId, (GroupId, Effect)>,
-    /// The pending requests that came from another replica.
+    /// Those that end in a [`Command::Outcome`].
+    local: SortedMap<RequestId, (GroupId, Effect)>,
+    /// The changes that other replicas have requested.
     remote: SortedMap<RequestId, Caller>,
-    /// The number of ids drawn for such requests.
+    /// The number of ids drawn for requests that the driver did not number.
     drawn: u64,
+    indexes: IndexJson,
 }
 
 /// Requests from other replicas have ids from here on, far from those that drivers count up to.
@@ -36,7 +32,7 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    /// The message with an outcome. The caller derives the same outcome from its JSON.
+    /// The message with an outcome. [`Response::from_peer`] derives the same outcome from its JSON.
     pub(crate) fn respond(self, outcome: Outcome) -> Command {
         let json =
             |error| PublishAckResponse { error: Some(error), ..Default::default() }.to_bytes();
@@ -52,55 +48,19 @@ impl Caller {
     }
 }
 
-/// Whether a leader's response shows that it did not take the request.
-pub(crate) fn is_not_leader(json: &Bytes) -> bool {
-    matches!(typed(Effect::Change, Answer::Json(json.clone())), Err(RequestError::NotLeader { .. }))
-}
-
-/// The effect that a request can have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Effect {
-    /// None: it only reads.
-    None,
-    /// It stores a message, and the response is a PubAck.
-    Message,
-    /// Any other change.
-    Change,
-    /// A change that is in the log, so that no error rules it out.
-    Logged,
-}
-
-/// The fields of a response that decide its outcome.
-#[derive(Default, Deserialize)]
-struct Response {
-    error: Option<ApiError>,
-    seq: Option<Sequence>,
-    #[serde(default)]
-    duplicate: bool,
-}
-
 impl Submitted {
     /// For the coordinator, which also takes requests with the ids that the shard draws.
     pub(crate) fn of_coordinator() -> Self {
         Self { drawn: 1 << 59, ..Self::default() }
     }
 
-    /// Leaves a request to the coordinator. Returns whether it was pending here.
-    pub(crate) fn pass_on(&mut self, id: RequestId) -> bool {
-        self.pending.remove(&id).is_some()
-    }
-
     /// Records a request.
     pub(crate) fn insert(&mut self, id: RequestId, group: GroupId, request: &Request) {
-        let effect = match request {
-            _ if request.only_reads() => Effect::None,
-            Request::Publish { .. } | Request::Source { .. } => Effect::Message,
-            _ => Effect::Change,
-        };
-        self.pending.insert(id, (group, effect));
+        let effect = if request.only_reads() { Effect::Read } else { Effect::Change };
+        self.local.insert(id, (group, effect));
     }
 
-    /// An id for a request from another replica.
+    /// An id for a request that the driver did not number.
     pub(crate) fn unused_id(&mut self) -> RequestId {
         loop {
             self.drawn += 1;
@@ -112,65 +72,23 @@ impl Submitted {
     }
 
     /// Records a change that another replica requested, to which the response then goes.
-    pub(crate) fn insert_remote(&mut self, id: RequestId, group: GroupId, caller: Caller) {
-        self.pending.insert(id, (group, Effect::Change));
+    pub(crate) fn insert_remote(&mut self, id: RequestId, caller: Caller) {
         self.remote.insert(id, caller);
     }
 
     /// Whether a request with this id is pending.
     pub(crate) fn contains(&self, id: RequestId) -> bool {
-        self.pending.contains_key(&id)
+        self.local.contains_key(&id) || self.remote.contains_key(&id)
     }
 
-    /// Notes that the request's change is in the log, so that an error response leaves its outcome
-    /// unknown.
-    pub(crate) fn may_take_effect(&mut self, id: RequestId) {
-        if let Some((_, effect)) = self.pending.get_mut(&id) {
-            *effect = Effect::Logged;
+    /// Completes a request with the command that its requester expects.
+    pub(crate) fn complete(&mut self, id: RequestId, response: Response) -> Command {
+        if let Some((group, effect)) = self.local.remove(&id) {
+            Command::Outcome { id, group, outcome: response.into_outcome(effect) }
+        } else if let Some(caller) = self.remote.remove(&id) {
+            caller.respond(response.into_outcome(Effect::Change))
+        } else {
+            Command::Answer { id, answer: response.into_answer(&mut self.indexes) }
         }
-    }
-
-    /// Completes a request with a success that its JSON response does not describe in full. Returns
-    /// its group, or `None` if the driver wants that response instead.
-    pub(crate) fn succeed(&mut self, id: RequestId) -> Option<GroupId> {
-        self.pending.remove(&id).map(|(group, _)| group)
-    }
-
-    /// Completes a request with the command that its driver expects.
-    pub(crate) fn complete(&mut self, id: RequestId, answer: Answer) -> Command {
-        let Some((group, effect)) = self.pending.remove(&id) else {
-            return Command::Answer { id, answer };
-        };
-        let outcome = typed(effect, answer);
-        match self.remote.remove(&id) {
-            Some(caller) => caller.respond(outcome),
-            None => Command::Outcome { id, group, outcome },
-        }
-    }
-}
-
-/// Translates an answer. The node adds the leader to a `NotLeader` when the driver polls it.
-fn typed(effect: Effect, answer: Answer) -> Outcome {
-    let json: Bytes = match answer {
-        Answer::Messages { messages, next } => return Ok(Success::Messages { messages, next }),
-        Answer::Json(json) | Answer::Silent(json) => json,
-    };
-    // An empty response is a success.
-    let Response { error, seq, duplicate } = serde_json::from_slice(&json).unwrap_or_default();
-    match (error, effect, seq) {
-        (None, Effect::Message, Some(sequence)) => {
-            Ok(Success::Stored { sequence, duplicate, ack: json })
-        }
-        (None, ..) => Ok(Success::Done(json)),
-        (Some(_), Effect::Logged, _) => Err(RequestError::Unknown),
-        (Some(error), ..) if error.is(&ApiError::CLUSTER_NOT_LEADER) => {
-            Err(RequestError::NotLeader { leader: None })
-        }
-        (Some(error), Effect::Message | Effect::Change, _)
-            if error.is(&ApiError::CLUSTER_NOT_AVAIL) =>
-        {
-            Err(RequestError::Unknown)
-        }
-        (Some(error), ..) => Err(RequestError::Refused(error)),
     }
 }

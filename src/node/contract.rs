@@ -40,8 +40,7 @@ impl Node {
         let ledger = &self.coordinator.ledger;
         match *event {
             Event::Request { id, .. } | Event::Submit { id, .. }
-                if self.pool.shards().any(|it| it.groups.out.submitted.contains(id))
-                    || self.coordinator.host.groups.out.submitted.contains(id) =>
+                if self.pool.shards().any(|it| it.groups.out.submitted.contains(id)) =>
             {
                 Err(Misuse::RepeatedRequest(id))
             }

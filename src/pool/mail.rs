@@ -9,7 +9,6 @@ use alloc::collections::VecDeque;
 use super::Pool;
 use super::job::Input;
 use crate::canary::inject_bug;
-use crate::command::Command;
 use crate::exchange::{Liveness, Reassignment, ToCoordinator, ToShard, ToSibling};
 use crate::groups::assigned::to_erase;
 use crate::groups::recovery::Tickets;
@@ -120,10 +119,8 @@ impl Pool {
             }
             ToShard::Published(message) => to = self.subscriber(&message.subject),
             ToShard::Passed(_) => to = self.mail.barriers.pop_front().unwrap_or(HOME),
-            ToShard::Response(response) => {
-                if let Command::Answer { id, .. } | Command::Outcome { id, .. } = &mut **response {
-                    (to, *id) = self.mail.requests.remove(id).unwrap_or((HOME, *id));
-                }
+            ToShard::Response(id, _) => {
+                (to, *id) = self.mail.requests.remove(id).unwrap_or((HOME, *id))
             }
             ToShard::Confirm { is_isolated } => self.mail.is_isolated = *is_isolated,
             ToShard::Measure

@@ -26,16 +26,17 @@ use super::changes::{Changes, ranges};
 use super::contents::{Applied, Contents};
 use super::index::Sweep;
 use super::publish::header::{self, Fields};
-use super::publish::{header_edit, refused};
+use super::publish::header_edit;
 use super::resume::Unfinished;
 use super::staging::StagedMessage;
 use super::{Notice, Phase, Stream, check_assigned};
 use crate::canary::inject_bug;
-use crate::command::{Answer, Place, Report, StoreChange};
+use crate::command::{Place, Report, StoreChange};
 use crate::config::ConfigError;
 use crate::event::Damage;
 use crate::ids::{Index, Sequence};
 use crate::internal::context::Context;
+use crate::internal::response::Response;
 use crate::internal::work::Exhausted;
 use crate::subject_transform::TooLong;
 use crate::wire::{
@@ -515,8 +516,8 @@ impl Stream {
         let Some(request) = own else { return };
         let kind = ResponseType::MessageDelete;
         let answer = match removed {
-            true => Answer::Json(ApiResponse::success(kind).to_bytes()),
-            false => refused(kind, self.not_deleted(sequence)),
+            true => Response::done(ApiResponse::success(kind).to_bytes()),
+            false => Response::refusal(kind, self.not_deleted(sequence)),
         };
         context.out.answer(request, answer);
     }
@@ -590,7 +591,7 @@ impl Stream {
         let purged = held - self.contents.index.messages();
         let own = self.leadership.as_mut().and_then(|own| own.purge_applied());
         if let Some(request) = own {
-            context.out.answer(request, Answer::Json(ApiResponse::purged(purged).to_bytes()));
+            context.out.answer(request, Response::done(ApiResponse::purged(purged).to_bytes()));
         }
         Ok(())
     }

@@ -83,6 +83,7 @@ use crate::event::{Damage, LostMessages, StoredMessage};
 use crate::ids::{GroupId, GroupName, Index, LoadId, PeerId, Sequence, StoreId, Term};
 use crate::internal::context::Context;
 use crate::internal::outbox::Outbox;
+use crate::internal::response::Response;
 use crate::internal::sorted::SortedSet;
 use crate::raft::Position;
 use crate::subject::Subject;
@@ -177,7 +178,7 @@ pub struct Stream {
     last_catchup: Option<Box<CatchupProgress>>,
     remover: Remover,
     /// Refusals that hold only if a quorum confirms this leadership. The group takes them.
-    pub(crate) unconfirmed: VecDeque<(crate::ids::RequestId, Bytes)>,
+    pub(crate) unconfirmed: VecDeque<(crate::ids::RequestId, Response)>,
     notices: VecDeque<Notice>,
 }
 

@@ -8,7 +8,7 @@ use super::Stream;
 use super::contents::Contents;
 use super::fetch::Fetches;
 use super::publish::refusal;
-use crate::command::{Answer, Message};
+use crate::command::{Message, Success};
 use crate::event::{Failure, StoredMessage};
 use crate::ids::{ByteCount, LoadId, RequestId, Sequence};
 use crate::internal::context::Context;
@@ -83,9 +83,9 @@ impl Reads {
         let (max, bytes) = (max.min(context.limits.read_messages), bytes.min(context.limits.load));
         match range {
             _ if !is_current => return Err(ApiError::CLUSTER_NOT_AVAIL),
-            None => {
-                context.out.answer(request, Answer::Messages { messages: Vec::new(), next: None })
-            }
+            None => context
+                .out
+                .answer(request, Success::Messages { messages: Vec::new(), next: None }.into()),
             Some(_) if self.requests.len() >= MAX_PENDING_READS => {
                 return Err(ApiError::INSUFFICIENT_RESOURCES);
             }
@@ -120,7 +120,7 @@ impl Reads {
             fits
         });
         let answer = match messages.collect() {
-            Ok(messages) => Answer::Messages { messages, next },
+            Ok(messages) => Success::Messages { messages, next }.into(),
             Err(error) => {
                 let error = ApiError::STREAM_GENERAL.with(&[("err", &error)]);
                 refusal(acks, &error)

@@ -6,11 +6,11 @@ use super::Stream;
 use super::publish::batch::{Origin, Published};
 use super::publish::inflight::Leadership;
 use super::publish::replies::Replies;
-use super::publish::{Proposal, Publisher, header, header_edit, refused};
+use super::publish::{Proposal, Publisher, header, header_edit};
 use super::retention::limits::allows_rollups;
-use crate::command::Answer;
 use crate::ids::{RequestId, Sequence};
 use crate::internal::context::Context;
+use crate::internal::response::Response;
 use crate::internal::stored_header::without_status;
 use crate::wire::{ApiError, ApiResponse, ResponseType};
 
@@ -109,7 +109,7 @@ impl Stream {
         let publisher = self.publisher().ok_or(ApiError::CLUSTER_NOT_LEADER);
         let proposal = publisher.and_then(|it| it.delete(context, request, sequence, no_erase));
         let kind = ResponseType::MessageDelete;
-        proposal.map_err(|error| context.out.answer(request, refused(kind, error))).ok()
+        proposal.map_err(|error| context.out.answer(request, Response::refusal(kind, error))).ok()
     }
 
     /// Validates a purge and returns its proposal, or `None` after responding to the client. The
@@ -127,8 +127,8 @@ impl Stream {
         let answer = match publisher.and_then(|it| it.purge(context, request, filter, before, keep))
         {
             Ok(Some(proposal)) => return Some(proposal),
-            Ok(None) => Answer::Json(ApiResponse::purged(0).to_bytes()),
-            Err(error) => refused(ResponseType::StreamPurge, error),
+            Ok(None) => Response::done(ApiResponse::purged(0).to_bytes()),
+            Err(error) => Response::refusal(ResponseType::StreamPurge, error),
         };
         context.out.answer(request, answer);
         None

@@ -6,13 +6,14 @@ use core::mem::swap;
 use bytes::Bytes;
 
 use super::Outbox;
-use crate::command::{Answer, ClientCommand, Command};
+use crate::command::{ClientCommand, Command};
 use crate::event::ClientMessage;
 use crate::ids::ByteCount;
 use crate::ids::{GroupId, RequestId};
 use crate::internal::client_link::{
     ClientLink, FIRST_CLIENT_REQUEST, NotSent, REQUEST_BITS, Route, Subscription,
 };
+use crate::internal::response::Response;
 
 impl Outbox {
     /// Adds the connection of a further account, which is like that of the global one.
@@ -53,11 +54,11 @@ impl Outbox {
     }
 
     /// Queues the response to a request that the node made for a NATS client.
-    pub(super) fn answer_client(&mut self, id: RequestId, answer: Answer) {
+    pub(super) fn answer_client(&mut self, id: RequestId, response: Response) {
         let number = ((id.get() - FIRST_CLIENT_REQUEST) >> REQUEST_BITS) as usize;
         let parked = self.parked.get_mut(number).filter(|_| number != self.clients.number);
         self.answered.extend(parked.as_ref().filter(|it| it.answers.is_empty()).map(|_| number));
-        parked.unwrap_or(&mut self.clients).answers.push_back((id, answer));
+        parked.unwrap_or(&mut self.clients).answers.push_back((id, response));
     }
 
     pub(crate) fn push_for_clients(&mut self, command: ClientCommand) {

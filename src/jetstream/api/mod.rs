@@ -93,8 +93,8 @@ impl Api {
     /// Sends the responses that are ready, and reviews the groups that had events. It runs when the
     /// driver polls, so a batch of events costs one review.
     pub(super) fn run(&mut self, groups: &mut Groups, parts: &mut Parts) {
-        while let Some((id, answer)) = groups.out.clients.answers.pop_front() {
-            if let Some(deferred) = parts.link.complete_request(groups, id, answer) {
+        while let Some((id, response)) = groups.out.clients.answers.pop_front() {
+            if let Some(deferred) = parts.link.complete_request(groups, id, response) {
                 self.await_group_response(groups, deferred);
             }
         }

@@ -6,12 +6,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use serde::Deserialize;
 
 use super::advisory::capturing;
 use super::fast_batch::{Member, batch_reply};
 use super::{Hop, Link};
-use crate::command::Answer;
 use crate::event::{ClientMessage, Request};
 use crate::exchange::{MetaRequest, ToCoordinator};
 use crate::groups::Groups;
@@ -20,6 +18,7 @@ use crate::ids::{GroupId, RequestId};
 use crate::internal::api_json::refusal;
 use crate::internal::client_link::{FIRST_CLIENT_REQUEST, NotSent, REQUEST_BITS};
 use crate::internal::outbox::Outbox;
+use crate::internal::response::Response;
 use crate::wire::{ApiError, ApiResponse, PublishAckResponse, ResponseType};
 
 /// Bytes that a pending request costs in addition to its message.
@@ -121,20 +120,6 @@ pub(crate) const fn weight(message: &ClientMessage) -> u64 {
     message.size() + (message.subject.len() + message.reply.len()) as u64 + OVERHEAD
 }
 
-/// The error in a JSON response, which follows nothing but the response's type.
-fn error_in(json: &[u8]) -> Option<ApiError> {
-    #[derive(Deserialize)]
-    struct Failure {
-        error: ApiError,
-    }
-    let fields = match json.strip_prefix(br#"{"type":"#) {
-        Some(rest) => rest.splitn(2, |byte| *byte == b',').nth(1)?,
-        None => json.strip_prefix(b"{")?,
-    };
-    fields.strip_prefix(br#""error":"#)?;
-    serde_json::from_slice::<Failure>(json).ok().map(|failure| failure.error)
-}
-
 /// Whether the group that a change of the meta group concerns responds to it. See `api::changes`.
 const fn is_change(kind: ResponseType) -> bool {
     use ResponseType as T;
@@ -167,9 +152,8 @@ impl Link {
     ) {
         let is_of_server = matches!(request, Request::Api { .. }) || request.is_rescue();
         if Some(group) == groups.meta || is_of_server && groups.group_at(group).is_some() {
-            let (is_typed, reply) =
-                (groups.out.submitted.pass_on(id), self.reply_in_assignment(id));
-            let request = MetaRequest { id, group, request, is_typed, reply };
+            let reply = self.reply_in_assignment(id);
+            let request = MetaRequest { id, group, request, reply };
             return groups.tell(ToCoordinator::Request(request.into()));
         }
         groups.request(id, group, request);
@@ -257,15 +241,12 @@ impl Link {
         &mut self,
         groups: &mut Groups,
         id: RequestId,
-        answer: Answer,
+        response: Response,
     ) -> Option<Deferred> {
         let Pending { reply, kind, hop, part_of, .. } = self.pending.remove(id)?;
-        let (json, silent) = match answer {
-            Answer::Json(json) => (json, false),
-            Answer::Silent(json) => (json, true),
-            Answer::Messages { .. } => return None,
-        };
-        match (kind, error_in(&json)) {
+        let silent = response.is_silent();
+        let (json, error) = response.into_json()?;
+        match (kind, error) {
             (_, error) if matches!(part_of, Some(Series::Bulk)) => {
                 self.complete_in_bulk(groups, error)
             }

@@ -17,10 +17,11 @@ use super::counter::Waiting;
 use super::evictions::BatchEvictions;
 use super::header::{self, Fields, Trace};
 use super::{Part, Proposal, Publisher, header_edit};
-use crate::command::{Answer, Report};
+use crate::command::Report;
 use crate::ids::{GroupId, RequestId, Sequence};
 use crate::internal::allowances::Share;
 use crate::internal::context::Context;
+use crate::internal::response::Response;
 use crate::internal::sorted::SortedMap;
 use crate::stream::index::stored_size;
 use crate::time::Time;
@@ -316,7 +317,7 @@ impl Publisher<'_> {
             Ok(()) => self.leadership.batches.add(context, self.contents.group, message),
         };
         let answer = match decided {
-            Ok(Outcome::Kept) => Answer::Json(Bytes::new()).silent_if(self.config.no_ack),
+            Ok(Outcome::Kept) => Response::done(Bytes::new()).silent_if(self.config.no_ack),
             Ok(Outcome::Committed(messages)) => {
                 let complete = self.await_sums(context, Waiting::Batch(request, messages))?;
                 return self.resume(context, complete);

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use hashbrown::HashTable;
 use siphasher::sip::SipHasher13;
 
+use super::Proposal;
 use super::batch::{Batches, Published};
 use super::checks::Staged;
 use super::counter::Counters;
@@ -19,11 +20,11 @@ use super::previews::Previews;
 use super::races::Races;
 use super::replies::Replies;
 use super::storage::Held;
-use super::{Proposal, refused};
 use crate::canary::inject_bug;
 use crate::ids::{Index, RequestId, Sequence};
 use crate::internal::context::Context;
 use crate::internal::outbox::Outbox;
+use crate::internal::response::Response;
 use crate::internal::sorted::SortedMap;
 use crate::stream::contents::Contents;
 use crate::stream::schedule::{Firings, Schedules};
@@ -215,8 +216,12 @@ impl Leadership {
                 // A configuration has no client.
                 PendingKind::Configuration => continue,
                 PendingKind::Message(_) => refusal.clone(),
-                PendingKind::Delete => refused(ResponseType::MessageDelete, NOT_AVAILABLE),
-                PendingKind::Purge { .. } => refused(ResponseType::StreamPurge, NOT_AVAILABLE),
+                PendingKind::Delete => {
+                    Response::refusal(ResponseType::MessageDelete, NOT_AVAILABLE)
+                }
+                PendingKind::Purge { .. } => {
+                    Response::refusal(ResponseType::StreamPurge, NOT_AVAILABLE)
+                }
             };
             out.answer(request, answer);
         }

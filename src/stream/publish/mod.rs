@@ -39,14 +39,13 @@ use self::replies::Replies;
 pub(crate) use self::storage::Replaced;
 use super::contents::Contents;
 use super::origins::Origins;
-use crate::command::Answer;
 use crate::event::StoredMessage;
 use crate::ids::{LoadId, RequestId, Sequence};
 use crate::internal::context::Context;
+use crate::internal::response::Response;
 use crate::time::WallClock;
 use crate::wire::{
-    ApiError, ApiResponse, Buffer, DiscardPolicy, PublishAckTemplate, ResponseType, StreamConfig,
-    StreamMessageView,
+    ApiError, Buffer, DiscardPolicy, PublishAckTemplate, StreamConfig, StreamMessageView,
 };
 
 /// Bytes of subject, header and payload above which nats-server compresses a message.
@@ -165,7 +164,7 @@ pub(crate) struct Publisher<'a> {
     origins: &'a Origins,
     replies: Replies<'a>,
     /// Refusals that hold only if a quorum confirms this leadership.
-    unconfirmed: &'a mut VecDeque<(RequestId, Bytes)>,
+    unconfirmed: &'a mut VecDeque<(RequestId, Response)>,
     is_single: bool,
     /// What the next messages replace.
     pub(crate) replaced: Replaced,
@@ -177,7 +176,7 @@ impl<'a> Publisher<'a> {
         contents: &'a mut Contents,
         origins: &'a Origins,
         replies: Replies<'a>,
-        unconfirmed: &'a mut VecDeque<(RequestId, Bytes)>,
+        unconfirmed: &'a mut VecDeque<(RequestId, Response)>,
         is_single: bool,
     ) -> Self {
         let config = replies.config;
@@ -243,7 +242,11 @@ impl<'a> Publisher<'a> {
         }
         match decided {
             Ok(_) if trace == Trace::Only => {
-                self.replies.not_stored(context, (request, trace), Answer::Silent(Bytes::new()));
+                self.replies.not_stored(
+                    context,
+                    (request, trace),
+                    Response::done(Bytes::new()).silent_if(true),
+                );
             }
             Ok(mut proposal) => {
                 proposal.traced = trace != Trace::None;
@@ -269,14 +272,15 @@ impl<'a> Publisher<'a> {
         match self.replies.refusal_of(refusal) {
             // A deposed leader may still receive a NATS client's message, which its successor
             // receives too, and stores.
-            Answer::Json(json)
+            response
                 if (refusal.is_conflict() || is_duplicate)
+                    && !response.is_silent()
                     && trace == Trace::None
                     && context.out.clients.owns(request) =>
             {
-                self.unconfirmed.push_back((request, json));
+                self.unconfirmed.push_back((request, response));
             }
-            answer => self.replies.not_stored(context, (request, trace), answer),
+            response => self.replies.not_stored(context, (request, trace), response),
         }
     }
 
@@ -479,15 +483,10 @@ pub(crate) fn without_source(header: &Bytes) -> Bytes {
 }
 
 /// The error response to a publish.
-pub(super) fn refusal(acks: &PublishAckTemplate, error: &ApiError) -> Answer {
+pub(super) fn refusal(acks: &PublishAckTemplate, error: &ApiError) -> Response {
     let mut json = BytesMut::new();
     acks.error(error, &mut json);
-    Answer::Json(json.freeze())
-}
-
-/// The error response to a delete or purge.
-pub(super) fn refused(kind: ResponseType, error: ApiError) -> Answer {
-    Answer::Json(ApiResponse::error(kind, error).to_bytes())
+    Response::failure(error.clone(), json.freeze())
 }
 
 #[cfg(test)]

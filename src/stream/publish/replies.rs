@@ -9,10 +9,11 @@ use super::checks::{Refusal, check_subject};
 use super::counter::{Waiting, value_of};
 use super::header::{self, Fields, Trace};
 use super::inflight::PendingKind;
-use super::{Proposal, refusal, refused};
-use crate::command::{Answer, Report};
+use super::{Proposal, refusal};
+use crate::command::{Report, Success};
 use crate::ids::{GroupId, RequestId, Sequence};
 use crate::internal::context::Context;
+use crate::internal::response::Response;
 use crate::wire::{ApiError, PublishAckTemplate, ResponseType, StreamConfig};
 
 /// Bytes allocated at a time for publish acks.
@@ -55,7 +56,7 @@ impl<'a> Replies<'a> {
     }
 
     /// The response to a message that passed the leader's checks, and then failed.
-    pub(super) fn failure(&self, error: &ApiError) -> Answer {
+    pub(super) fn failure(&self, error: &ApiError) -> Response {
         refusal(self.acks, error).silent_if(self.config.no_ack)
     }
 
@@ -64,7 +65,7 @@ impl<'a> Replies<'a> {
         &self,
         context: &mut Context<'_>,
         (request, trace): (RequestId, Trace),
-        answer: Answer,
+        answer: Response,
     ) {
         if trace != Trace::None {
             context.out.report(self.group, Report::Traced { request, sequence: None });
@@ -73,7 +74,7 @@ impl<'a> Replies<'a> {
     }
 
     /// The response to a rejected message.
-    pub(super) fn refusal_of(&self, refused: &Refusal) -> Answer {
+    pub(super) fn refusal_of(&self, refused: &Refusal) -> Response {
         match refused {
             Refusal::Error(error) => {
                 // nats-server sends the sealed error even with `no_ack`, as it does for duplicates.
@@ -84,7 +85,7 @@ impl<'a> Replies<'a> {
             Refusal::Duplicate(sequence) => {
                 let mut json = BytesMut::with_capacity(self.acks.duplicate_len(*sequence));
                 self.acks.duplicate(*sequence, &mut json);
-                Answer::Json(json.freeze())
+                Success::Stored { sequence: *sequence, duplicate: true, ack: json.freeze() }.into()
             }
         }
     }
@@ -113,8 +114,8 @@ impl<'a> Replies<'a> {
                 self.acks.batch(sequence, &id, size, answers);
             }
         }
-        let answer = Answer::Json(answers.split().freeze());
-        context.out.answer(request, answer.silent_if(self.config.no_ack));
+        let stored = Success::Stored { sequence, duplicate: false, ack: answers.split().freeze() };
+        context.out.answer(request, Response::from(stored).silent_if(self.config.no_ack));
     }
 
     /// Responds to the client of a proposal that the group rejected.
@@ -130,8 +131,8 @@ impl<'a> Replies<'a> {
         }
         let answer = match proposal.pending.kind {
             PendingKind::Message(_) => self.failure(&error),
-            PendingKind::Delete => refused(ResponseType::MessageDelete, error),
-            PendingKind::Purge { .. } => refused(ResponseType::StreamPurge, error),
+            PendingKind::Delete => Response::refusal(ResponseType::MessageDelete, error),
+            PendingKind::Purge { .. } => Response::refusal(ResponseType::StreamPurge, error),
             PendingKind::Configuration => return,
         };
         context.out.answer(request, answer);

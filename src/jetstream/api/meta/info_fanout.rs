@@ -115,7 +115,7 @@ impl Gathering {
     }
 
     /// Builds the client's response from the info collected.
-    pub(crate) fn answer(self, assignments: &Assignments) -> Bytes {
+    pub(crate) fn answer(self, assignments: &Assignments) -> Result<Bytes, ApiError> {
         let Self { client, kind, page, mut untold, told, .. } = self;
         let key =
             |name: &str| StreamKey { account: client.service_account().into(), name: name.into() };
@@ -131,7 +131,7 @@ impl Gathering {
                     info.state.consumer_count = consumers as i64;
                 }
                 if kind == ResponseType::StreamList {
-                    return StreamList { response_type: kind, page, streams, untold }.to_bytes();
+                    return Ok(StreamList { response_type: kind, page, streams, untold }.to_bytes());
                 }
                 let Some(mut info) = streams.pop() else {
                     let why = if removed {
@@ -139,12 +139,12 @@ impl Gathering {
                     } else {
                         ApiError::CLUSTER_NOT_AVAIL
                     };
-                    return refusal(kind, why);
+                    return Err(why);
                 };
                 add_version(&mut info.config.metadata);
                 info.alternates =
                     stream_alternates(assignments, &client, &info.config.name, &info.domain);
-                StreamInfoResponse::info(kind, *info).to_bytes()
+                Ok(StreamInfoResponse::info(kind, *info).to_bytes())
             }
             Told::Consumers(stream, responses) => {
                 let assigned = assignments.stream(&key(&stream));
@@ -152,8 +152,9 @@ impl Gathering {
                 let removed = responses.keys().all(|name| gone(name));
                 let mut consumers = known(responses, &mut untold, gone);
                 if kind == ResponseType::ConsumerList {
-                    return ConsumerList { response_type: kind, page, consumers, untold }
-                        .to_bytes();
+                    return Ok(
+                        ConsumerList { response_type: kind, page, consumers, untold }.to_bytes()
+                    );
                 }
                 let Some(mut info) = consumers.pop() else {
                     let why = if removed {
@@ -161,12 +162,12 @@ impl Gathering {
                     } else {
                         ApiError::CLUSTER_NOT_AVAIL
                     };
-                    return refusal(kind, why);
+                    return Err(why);
                 };
                 if let Some(config) = &mut info.config {
                     add_version(&mut config.metadata);
                 }
-                ConsumerInfoResponse::info(kind, *info).to_bytes()
+                Ok(ConsumerInfoResponse::info(kind, *info).to_bytes())
             }
         }
     }

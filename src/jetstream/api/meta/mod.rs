@@ -21,12 +21,10 @@ use self::proposals::{ApiChange, Proposals};
 use self::queries::Queries;
 use self::refusals::{Refusal, Refusals};
 use self::servers::Servers;
-use crate::command::Answer;
 use crate::event::{Request, Routed};
 use crate::exchange::{Findings, MetaRequest, PeerMessage};
-use crate::groups::error_answer;
 use crate::groups::meta_host::MetaHost;
-use crate::internal::api_json::refusal;
+use crate::internal::response::Response;
 use crate::jetstream::api::request::ApiRequest;
 use crate::limits::Limits;
 use crate::time::Time;
@@ -51,9 +49,10 @@ impl MetaApi {
         let request = match ApiRequest::parse(&subject, &payload, limits) {
             Ok(request) if is_meta || request.is_question() => request,
             Err(refused) if is_meta => {
-                return host.groups.out.answer(id, Answer::Json(refused.to_bytes()));
+                let json = refused.to_bytes();
+                return host.groups.out.answer(id, Response::failure(refused.error, json));
             }
-            _ => return host.groups.out.answer(id, error_answer(ApiError::BAD_REQUEST)),
+            _ => return host.groups.out.answer(id, Response::error(ApiError::BAD_REQUEST)),
         };
         let kind = request.response_type();
         let begun = read_client(&client, limits).and_then(|client| match request.is_question() {
@@ -90,9 +89,8 @@ impl MetaApi {
             let Some(meta) = host.meta() else { break };
             let json =
                 responses::to_change(meta, &waiting, stream.as_deref(), host.groups.wall_time());
-            let json = json.unwrap_or_else(|error| refusal(waiting.kind, error));
-            host.groups.out.submitted.may_take_effect(waiting.request);
-            host.groups.out.answer(waiting.request, Answer::Json(json));
+            let refuse = |error| Response::refusal(waiting.kind, error).in_doubt();
+            host.groups.out.answer(waiting.request, json.map_or_else(refuse, Response::done));
         }
         for pending in host.group_mut().map(|it| take(&mut it.routing.managed)).unwrap_or_default()
         {

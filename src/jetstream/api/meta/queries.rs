@@ -14,13 +14,14 @@ use crate::cluster::assignments::{Assigned, AssignedConsumer, StreamKey};
 use crate::cluster::info::offline_cluster_info;
 use crate::cluster::meta::Meta;
 use crate::cluster::servers::Servers;
-use crate::command::{Answer, Report};
+use crate::command::Report;
 use crate::exchange::PeerMessage;
 use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::groups::meta_host::MetaHost;
 use crate::ids::RequestId;
 use crate::internal::outbox::Outbox;
+use crate::internal::response::Response;
 use crate::internal::sorted::{SortedMap, sort_by_key};
 use crate::jetstream::api::request::{ApiRequest, Part};
 use crate::options::ConfiguredStream;
@@ -73,7 +74,7 @@ impl Queries {
         let (owner, outcome) = (meta.id, answer_to(&host.groups, id, meta, client, request)?);
         let Groups { out, random, config, now, .. } = &mut host.groups;
         match outcome {
-            Outcome::Answer(answer) => out.answer(id, Answer::Json(answer)),
+            Outcome::Answer(answer) => out.answer(id, Response::done(answer)),
             Outcome::FanOut(fanout) if fanout.is_complete() => answer_fanout(host, *fanout),
             Outcome::FanOut(fanout) if self.0.have_room(&fanout, config.limits.meta_requests) => {
                 let inbox = info_reply_subject(random);
@@ -162,8 +163,10 @@ fn answer_fanout(host: &mut MetaHost, mut fanout: Gathering) {
         let names = meta.configured_streams().iter().map(|stream| &stream.name);
         names.filter(silent).for_each(|name| fanout.untold.add(name, None));
     }
-    let (request, answer) = (fanout.request, fanout.answer(meta.assignments()));
-    host.groups.out.answer(request, Answer::Json(answer));
+    let (request, kind) = (fanout.request, fanout.kind);
+    let refuse = |error| Response::refusal(kind, error);
+    let response = fanout.answer(meta.assignments()).map_or_else(refuse, Response::done);
+    host.groups.out.answer(request, response);
 }
 
 /// Sends an info request for each item that has no response yet.

@@ -5,10 +5,9 @@
 
 use alloc::collections::VecDeque;
 
-use crate::command::Answer;
 use crate::groups::meta_host::MetaHost;
 use crate::ids::RequestId;
-use crate::internal::api_json::refusal;
+use crate::internal::response::Response;
 use crate::raft::ReadIndex;
 use crate::wire::{ApiError, ResponseType};
 
@@ -25,7 +24,7 @@ pub(super) struct Refusal {
 
 impl Refusal {
     fn send(self, host: &mut MetaHost) {
-        host.groups.out.answer(self.id, Answer::Json(refusal(self.kind, self.error)));
+        host.groups.out.answer(self.id, Response::refusal(self.kind, self.error));
     }
 
     fn denies_existence(&self) -> bool {
