@@ -167,7 +167,6 @@ pub enum Command {
         /// The group.
         group: GroupId,
         /// The update.
-        #[doc(alias = "update")]
         news: CheckpointUpdate,
     },
     /// Open the disk of a stream or consumer that the meta group assigned to this server. The

@@ -72,7 +72,6 @@ pub enum Event {
     ///
     /// A member of the meta group without a report is assumed to have capacity and no tags. Reports
     /// of non-members are ignored. The meta group detects offline servers by itself.
-    #[doc(alias = "ServerReported")]
     ServerTold {
         /// The server.
         peer: PeerId,
@@ -249,7 +248,6 @@ pub enum Event {
         data: Bytes,
     },
     /// Any other event from the state machine of a plain group.
-    #[doc(alias = "StateMachine")]
     Machine {
         /// The group.
         group: GroupId,

@@ -70,11 +70,9 @@ pub struct Drained {
 #[non_exhaustive]
 pub enum TraceError {
     /// The data is not a trace, or has an unsupported version.
-    #[doc(alias = "header")]
     #[error("expected a trace of version {VERSION}; replay a trace with the release that wrote it")]
     Head,
     /// A record is corrupt.
-    #[doc(alias = "corrupt")]
     #[error("the record at byte {offset} is damaged: {what}")]
     Damaged {
         /// The record's byte offset.

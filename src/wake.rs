@@ -28,7 +28,6 @@ pub enum Wake {
     /// The meta group's startup replay ends although there is no leader.
     Recovery,
     /// A stream's next scrub step (a consistency check against its other replicas) is due.
-    #[doc(alias = "scrub")]
     Comparison,
     /// A consumer has a redelivery, a heartbeat or an expiry due.
     Delivery,

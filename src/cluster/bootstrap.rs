@@ -43,7 +43,6 @@ impl Meta {
 
     /// The initial members of a group that can never have been on this server's disk. Available
     /// until the [changes](Self::take_changes) that introduced the group have been taken.
-    #[doc(alias = "initial_members")]
     pub fn founders(&self, group: &str) -> Option<&[PeerId]> {
         self.new_groups.initial_members.get(group)?.as_deref()
     }

@@ -567,8 +567,7 @@ impl Meta {
 
     /// Records a server's report about itself. The caller must check that the server is a member,
     /// so that reports from non-members are not stored.
-    #[doc(alias = "server_reported")]
-    pub fn told(&mut self, peer: PeerId, server: Server) {
+    pub fn server_reported(&mut self, peer: PeerId, server: Server) {
         self.reported.heard(peer, server);
     }
 

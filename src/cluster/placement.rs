@@ -36,8 +36,7 @@ pub struct Field<'a> {
     /// The prefix of a tag in which all replicas must differ; empty disables the rule.
     pub unique_tag: &'a str,
     /// Maximum replicated assets per server; zero means unlimited.
-    #[doc(alias("max_replicated_assets", "max_ha_assets"))]
-    pub most_replicated_assets: u64,
+    pub max_ha_assets: u64,
 }
 
 /// A placement request.
@@ -214,7 +213,7 @@ fn candidates(
             why.over_budget = true;
             continue;
         }
-        let max = field.most_replicated_assets;
+        let max = field.max_ha_assets;
         if max > 0 && resources.replicated_assets > max {
             why.other = true;
             continue;

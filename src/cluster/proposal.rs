@@ -15,7 +15,6 @@ use crate::wire::{
 };
 
 /// A proposal that the meta leader has decided on.
-#[doc(alias = "proposal")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decided {
     /// A stream operation.
@@ -87,8 +86,7 @@ impl Meta {
 
     /// Whether a snapshot can hold the assignments, the proposals in flight and this proposal. A
     /// proposal that does not grow its assignment always fits.
-    #[doc(alias = "has_capacity_for")]
-    pub fn has_room_for(&self, decided: &Decided, limits: &Limits) -> bool {
+    pub fn has_capacity_for(&self, decided: &Decided, limits: &Limits) -> bool {
         let (before, after) = match decided {
             Decided::Stream(_, stream) => {
                 let existing = self.assignments.stream(&StreamKey::of_stream(stream));
@@ -107,8 +105,7 @@ impl Meta {
     }
 
     /// The number of client requests that are proposed but not yet committed.
-    #[doc(alias = "requests_in_flight")]
-    pub const fn wishes_in_flight(&self) -> usize {
+    pub const fn requests_in_flight(&self) -> usize {
         self.client_requests
     }
 

@@ -48,7 +48,6 @@ pub enum LogChange {
     },
     /// Persist the member's recovery state. The node issues it before an impaired member discards
     /// any data, and again after the writes that restore that data.
-    #[doc(alias = "RecoveryStatus")]
     Standing(RecoveryStatus),
     /// Append a chunk to a temporary snapshot file, beside the current snapshot. The temporary file
     /// must not be found after a restart.
@@ -104,7 +103,6 @@ pub enum StoreChange {
     /// fire. Return them in [`Opened::schedules`](crate::event::Opened::schedules).
     Schedules(Bytes),
     /// Replace a range of lost or untrusted messages, atomically.
-    #[doc(alias = "Repair")]
     Mend(Box<RepairRange>),
     /// Remove a message, and overwrite its bytes once the log no longer holds them. Emitted only
     /// with [`DiskFeatures::erases`](crate::DiskFeatures::erases).

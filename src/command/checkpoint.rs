@@ -92,9 +92,8 @@ pub enum SnapshotRefusal {
     #[error("the group's disk is still being read")]
     Opening,
     /// The member has halted, for this reason.
-    #[doc(alias = "Halted")]
     #[error("the member has halted: {0}")]
-    Aside(String),
+    Halted(String),
     /// Another snapshot is being created or written.
     #[error("another snapshot is in progress")]
     UnderWay,

@@ -48,7 +48,6 @@ pub enum Report {
         sequence: Option<Sequence>,
     },
     /// The member halted, for this reason. It no longer votes, acknowledges or leads.
-    #[doc(alias = "Halted")]
     StoodAside(String),
     /// The disk has been read, and the member now takes part in the group.
     Opened {

@@ -177,7 +177,7 @@ impl Consumer {
 
     /// Whether delivery number `count` of a message exceeds `max_deliver`.
     pub fn exceeds(&self, count: u64) -> bool {
-        self.rules.most_deliveries.is_some_and(|max| count > max)
+        self.rules.max_deliver.is_some_and(|max| count > max)
     }
 
     /// The step for an acknowledgement; `None` if it changes nothing, as for a message that is

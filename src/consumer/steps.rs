@@ -18,8 +18,7 @@ pub struct Rules {
     /// The acknowledgement policy.
     pub acks: AckPolicy,
     /// Maximum deliveries per message; `None` means unlimited.
-    #[doc(alias = "max_deliver")]
-    pub most_deliveries: Option<u64>,
+    pub max_deliver: Option<u64>,
 }
 
 impl Rules {
@@ -31,7 +30,7 @@ impl Rules {
             AckPolicy::FlowControl => AckPolicy::All,
             acks => acks,
         };
-        Self { acks, most_deliveries: max }
+        Self { acks, max_deliver: max }
     }
 
     /// The rules under which an ack concerns only its own message.
@@ -46,7 +45,6 @@ impl Rules {
 #[non_exhaustive]
 pub enum StepError {
     /// A message is redelivered although the policy requires no acknowledgements.
-    #[doc(alias = "redelivered")]
     #[error("message {0} is redelivered although the ack policy is none")]
     Again(Sequence),
     /// An ack floor exceeds the last delivery.

@@ -31,7 +31,7 @@ pub(super) fn adopt(group: &mut Group, context: &mut Context<'_>) {
         };
         if let Some(meta) = group.meta().filter(|it| group.leading.is_some() && it.may_remap())
             && let Some(decided) = decide(meta, &report, asked, context.random)
-            && meta.has_room_for(&decided, context.limits)
+            && meta.has_capacity_for(&decided, context.limits)
             && group.propose_assignment(context, &decided.to_bytes()).is_ok()
             && let Some(meta) = group.meta_mut()
         {

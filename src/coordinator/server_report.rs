@@ -133,7 +133,7 @@ pub(super) fn receive(host: &mut MetaHost, peer: PeerId, mut server: Server) {
     if host.group().is_some_and(|meta| meta.has(peer)) {
         server.tags.retain(|tag| !RELEASE_TAGS.contains(&tag.as_str()));
         host.groups.peers.insert(peer, server.name.clone());
-        host.with_meta(|meta| meta.told(peer, server));
+        host.with_meta(|meta| meta.server_reported(peer, server));
     }
 }
 

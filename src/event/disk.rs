@@ -33,7 +33,6 @@ pub struct Opened {
     pub schedules: Option<Bytes>,
     /// The value of the last [`LogChange::Standing`](crate::command::LogChange::Standing), or
     /// [`RecoveryStatus::Unknown`] if none was ever written for this group.
-    #[doc(alias = "recovery")]
     pub standing: RecoveryStatus,
     /// The parts that are unreadable or inconsistent. A member that may have lost votes or
     /// acknowledged records neither votes nor acknowledges until it has recovered.
@@ -94,13 +93,11 @@ pub enum SnapshotFound {
 #[non_exhaustive]
 pub enum RecoveryStatus {
     /// The disk holds every vote and every acknowledged record.
-    #[doc(alias = "Intact")]
     Whole,
     /// Nothing was ever written: either the member or its disk is new.
     #[default]
     Unknown,
     /// Votes or acknowledged records may be lost.
-    #[doc(alias = "Recovering")]
     Impaired(Impairment),
     /// Like `Whole`, for a former member that waits to be added again after a rescue. A node writes it
     /// only on a disk that [sets groups aside](crate::DiskFeatures::sets_aside).

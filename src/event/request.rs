@@ -33,8 +33,7 @@ pub enum Request {
         /// The first sequence.
         first: Sequence,
         /// Maximum number of messages.
-        #[doc(alias = "max_messages")]
-        most: usize,
+        max_messages: usize,
         /// Maximum bytes. The first message is returned even if it is larger.
         bytes: ByteCount,
     },

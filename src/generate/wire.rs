@@ -37,7 +37,7 @@ structs! {
     ClusterInfo {
         name, raft_group, leader, leader_since, system_account, traffic_account, replicas; newer
     }
-    Comparison { sender, first, last, says }
+    Comparison { sender, first, last, body }
     ConfigureStream { config, updates }
     ConsumerConfig {
         durable_name, name, description, deliver_policy, opt_start_seq, opt_start_time, ack_policy,
@@ -49,8 +49,8 @@ structs! {
     }
     ConsumerInfo {
         stream, name, created, config, delivered, ack_floor, num_ack_pending, num_redelivered,
-        num_waiting, num_pending, cluster, push_bound, paused, pause_remaining, gathered,
-        priority_groups, offline_reason; whole
+        num_waiting, num_pending, cluster, push_bound, paused, pause_remaining, timestamp,
+        priority_groups, offline_reason; raw
     }
     DeleteRange { first, count; newer }
     ExternalStream { api, deliver }
@@ -64,7 +64,7 @@ structs! {
     Placement { cluster, tags, preferred }
     PriorityGroupState { group, pinned_client_id, pinned_ts }
     PublishAck { stream, sequence, domain, duplicate, value, batch_id, batch_size }
-    PublishAckResponse { error, ack; whole }
+    PublishAckResponse { error, ack; raw }
     PurgeRequest { before, filter, keep; newer }
     RaftGroup {
         name, peers, storage, cluster, preferred, scale_up, resizes, founders, updates, let_go;
@@ -76,7 +76,7 @@ structs! {
     SequenceActivity { consumer_seq, stream_seq, last_active }
     SnapshotId { index, term, length, seal }
     SnapshotRequest { term, index, peer }
-    SnapshotTransfer { sender, term, snapshot, says }
+    SnapshotTransfer { sender, term, snapshot, body }
     StreamAlternate { name, domain, cluster; newer }
     StreamConfig {
         name, description, subjects, retention, max_consumers, max_msgs, max_bytes, max_age,
@@ -88,8 +88,8 @@ structs! {
     }
     StreamConsumerLimits { inactive_threshold, max_ack_pending }
     StreamInfo {
-        config, created, state, domain, cluster, mirror, sources, alternates, gathered,
-        offline_reason; whole
+        config, created, state, domain, cluster, mirror, sources, alternates, timestamp,
+        offline_reason; raw
     }
     StreamInfoState {
         messages, bytes, first_seq, first_ts, last_seq, last_ts, num_subjects, subjects,
@@ -122,19 +122,19 @@ public! { u;
 
     ApiResponse => Self {
         // Only a decoder leaves the type out.
-        response_type: Some(any(u)?), error: any(u)?, success: any(u)?, purged: any(u)?, whole: None,
+        response_type: Some(any(u)?), error: any(u)?, success: any(u)?, purged: any(u)?, raw: None,
     };
     AppendEntry => append_entry(u)?;
     BatchMessage => batch_message(u)?;
     ComparisonMessage => match u.choose_index(3)? {
-        0 => Self::Asks { applied: any(u)? },
-        1 => Self::Has { digest: any(u)?, applied: any(u)? },
+        0 => Self::Request { applied: any(u)? },
+        1 => Self::Response { digest: any(u)?, applied: any(u)? },
         _ => Self::Differs { of: any(u)?, more: any(u)? },
     };
     ConsumerAssignment => consumer_assignment(u)?;
     ConsumerInfoResponse => {
         let (error, info) = error_or_info(u)?;
-        Self { response_type: any(u)?, error, info, whole: None }
+        Self { response_type: any(u)?, error, info, raw: None }
     };
     ConsumerOp => match u.choose_index(6)? {
         0 => Self::Delivered {
@@ -167,7 +167,7 @@ public! { u;
     StreamAssignment => stream_assignment(u)?;
     StreamInfoResponse => {
         let ((error, info), page) = (error_or_info(u)?, any(u)?);
-        Self { response_type: any(u)?, error, page, info, did_create: any(u)?, whole: None }
+        Self { response_type: any(u)?, error, page, info, did_create: any(u)?, raw: None }
     };
     StreamMessage => stream_message(u)?;
     StreamOp => match u.choose_index(6)? {
@@ -181,7 +181,7 @@ public! { u;
     StreamState => stream_state(u)?;
     TransferMessage => match u.choose_index(3)? {
         0 => Self::Offer { part: any(u)? },
-        1 => Self::Ask { offset: any(u)?, bytes: any(u)? },
+        1 => Self::Request { offset: any(u)?, bytes: any(u)? },
         _ => Self::Part { offset: any(u)?, bytes: any(u)? },
     };
 }

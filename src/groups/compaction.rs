@@ -132,7 +132,7 @@ impl Group {
             StateMachine::Consumer(_) => self.member.raft.snapshotting(),
         };
         // A halted member never finishes its snapshot.
-        if self.snapshot_requests.is_empty() || writes && !self.member.raft.stands_aside() {
+        if self.snapshot_requests.is_empty() || writes && !self.member.raft.is_halted() {
             return;
         }
         for id in self.snapshot_requests.drain(..) {

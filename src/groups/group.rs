@@ -251,7 +251,7 @@ impl Group {
     pub(crate) fn keeps_up(&self) -> bool {
         let (raft, routing) = (&self.member.raft, &self.routing);
         let receives = raft.members().contains(&raft.me()) || routing.announce_at.is_some();
-        receives && !raft.stands_aside() && !raft.applies().paused() && !self.is_behind()
+        receives && !raft.is_halted() && !raft.applies().paused() && !self.is_behind()
     }
 
     /// The next deadline of the group's parts other than Raft, and its reason.
@@ -297,7 +297,7 @@ impl Group {
         let store_damaged = disk.damage.iter().any(|damaged| matches!(damaged, Damaged::Store(_)));
         match &mut self.machine {
             // Its state machine failed to start.
-            StateMachine::Plain(_) if self.member.raft.stands_aside() => {
+            StateMachine::Plain(_) if self.member.raft.is_halted() => {
                 self.member.raft.lagging.has_failed_alone = disk.is_blank()
             }
             StateMachine::Plain(plain) => {

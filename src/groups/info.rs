@@ -271,7 +271,7 @@ pub(super) fn stream_info(
         state: stream.info(),
         domain: stream.domain().into(),
         cluster: Some(cluster(raft, stream.catchup_peers(), context, names)),
-        gathered: GoTime::from_time(context.wall_time()),
+        timestamp: GoTime::from_time(context.wall_time()),
         ..StreamInfo::default()
     };
     stream.add_origins(&mut info, context.now);
@@ -308,7 +308,7 @@ pub(super) fn consumer_info(
         cluster: Some(cluster(raft, &CatchupPeers::default(), context, names)),
         paused: pause.is_some(),
         pause_remaining: pause.map_or(0, nanos),
-        gathered: GoTime::from_time(now),
+        timestamp: GoTime::from_time(now),
         ..ConsumerInfo::default()
     };
     consumer.add_live_info(&mut info);

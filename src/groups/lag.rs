@@ -59,7 +59,7 @@ impl Lag {
     ) {
         let was_behind = self.is_behind;
         self.measure(context, raft);
-        if self.is_behind != was_behind && !raft.stands_aside() {
+        if self.is_behind != was_behind && !raft.is_halted() {
             context.out.report(group, Report::Behind(self.is_behind));
         }
         if self.is_behind != was_behind || raft.leader().is_some() {
@@ -102,8 +102,8 @@ impl Lag {
 
     fn measure(&mut self, context: &Context<'_>, raft: &Raft) {
         let (applied, commit) = (raft.applies().processed(), raft.log().commit());
-        if !self.is_watched || raft.is_opening() || raft.stands_aside() || applied >= commit {
-            return (self.mark, self.is_behind) = (None, self.is_blocked && !raft.stands_aside());
+        if !self.is_watched || raft.is_opening() || raft.is_halted() || applied >= commit {
+            return (self.mark, self.is_behind) = (None, self.is_blocked && !raft.is_halted());
         }
         let is_late = self.mark.is_some_and(|(_, due)| due <= context.now);
         let is_reached = self.mark.take_if(|(index, _)| *index <= applied).is_some();

@@ -102,7 +102,7 @@ impl Group {
                 return context.out.answer(id, Success::Readable { index }.into());
             }
             Query::Messages { first, max_messages, bytes } => {
-                Request::Read { first, most: max_messages, bytes }
+                Request::Read { first, max_messages, bytes }
             }
             Query::Last { filter } => Request::ReadLast { filter },
         };

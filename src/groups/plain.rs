@@ -245,7 +245,7 @@ impl Plain {
     ) -> Option<bool> {
         let requested = self.requested.as_mut()?;
         let is_done = raft.log().base().index >= requested.through;
-        if !is_done && !raft.stands_aside() {
+        if !is_done && !raft.is_halted() {
             if raft.snapshotting() {
                 requested.ask_at = None;
                 return None;

@@ -345,7 +345,7 @@ impl Group {
             }
         }
         self.routing
-            .expire(context, if self.member.raft.stands_aside() { NEVER } else { context.now });
+            .expire(context, if self.member.raft.is_halted() { NEVER } else { context.now });
     }
 
     fn settle_reads(&mut self, context: &mut Context<'_>) {

@@ -49,7 +49,7 @@ impl Group {
             StateMachineEvent::Served { .. } => plain.lag.is_blocked = false,
             StateMachineEvent::Failed(why) => {
                 self.member.raft.lagging.has_failed_alone |=
-                    !self.member.raft.is_opening() && !self.member.raft.stands_aside();
+                    !self.member.raft.is_opening() && !self.member.raft.is_halted();
                 self.member.raft.stop(context, format!("the state machine failed: {why}"));
             }
             StateMachineEvent::Processed { through, applied } => {

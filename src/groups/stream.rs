@@ -101,8 +101,8 @@ impl Group {
                 let proposal = stream.purge(context, id, &filter, before, keep);
                 propose(stream, &mut self.member.raft, context, proposal);
             }
-            Request::Read { first, most, bytes } => {
-                stream.read(context, id, first, (most, bytes));
+            Request::Read { first, max_messages, bytes } => {
+                stream.read(context, id, first, (max_messages, bytes));
             }
             Request::ReadLast { filter } => {
                 stream.read_last(context, id, &filter);

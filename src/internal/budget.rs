@@ -66,8 +66,7 @@ impl Budget {
     }
 
     /// Whether the bytes in flight are below the limit. Upstream: `gcbBelowMax`.
-    #[doc(alias = "below_max")]
-    pub const fn below_most(&self) -> bool {
+    pub const fn is_below_max(&self) -> bool {
         self.in_flight < self.max
     }
 
@@ -155,7 +154,7 @@ impl Budget {
     }
 
     const fn wake(&mut self) {
-        self.kick = self.below_most();
+        self.kick = self.is_below_max();
     }
 }
 
@@ -200,7 +199,7 @@ mod tests {
         budget.release(&mut charge, 1000);
         assert_eq!((budget.total(), charge.bytes()), (0, 0));
         budget.add(&mut charge, 120);
-        assert!(!budget.below_most());
+        assert!(!budget.is_below_max());
         budget.release_last(&mut charge);
         budget.release_last(&mut charge);
         assert_eq!(budget.total(), 0);

@@ -31,7 +31,7 @@ impl Raft {
     /// state machine may have failed on the previous record, leaving its state unknown.
     #[inline(always)]
     pub(crate) fn next_committed(&mut self, context: &mut Context<'_>) -> Option<Committed> {
-        if self.stands_aside() {
+        if self.is_halted() {
             return None;
         }
         let last = self.log.commit().min(self.log.durable());

@@ -34,7 +34,7 @@ impl Raft {
             _ if self.snapshots.is_missing(&self.log) && !self.is_intact() => {
                 return Err(SnapshotRefusal::Opening);
             }
-            State::Halted(why) => return Err(SnapshotRefusal::Aside(why.clone())),
+            State::Halted(why) => return Err(SnapshotRefusal::Halted(why.clone())),
             _ if !force && followers > 0 => {
                 return Err(SnapshotRefusal::CatchupsRunning { followers });
             }

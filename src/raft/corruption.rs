@@ -14,7 +14,7 @@ impl Raft {
     /// Reports corrupt data. If it belongs to the log or the snapshot, starts to replace it.
     pub(crate) fn handle_corruption(&mut self, context: &mut Context<'_>, damaged: Damaged) {
         // A start reads the log and the snapshot itself.
-        if self.stands_aside() || self.is_opening() && !matches!(damaged, Damaged::Store(_)) {
+        if self.is_halted() || self.is_opening() && !matches!(damaged, Damaged::Store(_)) {
             return;
         }
         match (&damaged, self.snapshots.newest().and_then(Snapshot::inline)) {

@@ -14,8 +14,7 @@ use crate::event::Failure;
 
 impl Raft {
     /// Whether this member has halted and no longer takes part in the group.
-    #[doc(alias = "is_halted")]
-    pub(crate) const fn stands_aside(&self) -> bool {
+    pub(crate) const fn is_halted(&self) -> bool {
         matches!(self.state, State::Halted(_))
     }
 
@@ -34,8 +33,8 @@ impl Raft {
 
     pub(super) fn halt(&mut self, context: &mut Context<'_>, why: String) {
         self.transfer_before_halt(context);
-        self.cancel_catchup(context.out, Cancelled::Aside);
-        self.end_checkpoint(context.out, &SnapshotRefusal::Aside(why.clone()));
+        self.cancel_catchup(context.out, Cancelled::Halted);
+        self.end_checkpoint(context.out, &SnapshotRefusal::Halted(why.clone()));
         self.terms.drop_unsent();
         self.loads.cancel(|_| true);
         self.snapshots.halt();

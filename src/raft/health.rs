@@ -19,14 +19,11 @@ pub enum Health {
     /// committed record.
     Healthy,
     /// The member is reading its disk.
-    #[doc(alias = "Starting")]
     Opening,
     /// The member has halted, for the given reason.
-    #[doc(alias = "Halted")]
     Aside(String),
     /// The member may have lost votes or acknowledged records, and counts towards no quorum until
     /// it has recovered. The text describes what it is waiting for.
-    #[doc(alias = "Recovering")]
     Impaired(String),
     /// The node is not a member yet and has no data of the group. The text describes what it is
     /// waiting for.
@@ -95,7 +92,6 @@ pub enum Health {
 }
 
 /// The kind of data that a member is catching up on.
-#[doc(alias = "Missing")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lacking {
     /// Log records.

@@ -349,7 +349,7 @@ impl Raft {
     /// Whether [`flush`](Self::flush) would send anything now.
     pub(crate) fn has_to_flush(&self, limits: &Limits) -> bool {
         let State::Leader(leader) = &self.state else {
-            return self.questions.is_due() && !self.stands_aside();
+            return self.questions.is_due() && !self.is_halted();
         };
         match leader.waiting.is_empty() {
             _ if self.rounds.wanted() => true,
@@ -580,11 +580,11 @@ impl Raft {
             return Ok(());
         }
         if SnapshotTransfer::is_one(payload) && payload.len() != AppendResponse::LEN {
-            let SnapshotTransfer { sender, term, snapshot: id, says } =
+            let SnapshotTransfer { sender, term, snapshot: id, body } =
                 SnapshotTransfer::decode(payload)?;
             let peer = self.check_follower(from, sender)?;
-            if let (State::Leader(leader), TransferMessage::Ask { offset, bytes }) =
-                (&mut self.state, says)
+            if let (State::Leader(leader), TransferMessage::Request { offset, bytes }) =
+                (&mut self.state, body)
                 && term == self.terms.current()
             {
                 leader.heard(context.now, peer);

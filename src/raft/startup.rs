@@ -126,7 +126,7 @@ impl Startup {
             data.extend_from_slice(bytes);
         }
         let (offset, length) = (reading.reader.read(), reading.reader.length());
-        if pushed.is_ok() && !reading.reader.is_whole() {
+        if pushed.is_ok() && !reading.reader.is_complete() {
             self.load_chunk(env, offset);
             return None;
         }

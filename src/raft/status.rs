@@ -16,11 +16,9 @@ pub struct Status {
     /// The role; `None` while the disk is being read and after the member has halted.
     pub role: Option<Role>,
     /// The reason why the member halted, if it did.
-    #[doc(alias = "halted")]
     pub aside: Option<String>,
     /// The recovery state. The member counts towards a quorum only while it holds all its votes and
     /// acknowledged records.
-    #[doc(alias = "recovery")]
     pub standing: RecoveryStatus,
     /// A description of what a recovering member is waiting for.
     pub repair: Option<String>,
@@ -97,7 +95,6 @@ pub struct PeerStatus {
     /// The last record that it is known to have on disk.
     pub last: Index,
     /// The time of the last contact; `None` if there was none during this leadership.
-    #[doc(alias = "last_contact")]
     pub heard: Option<Time>,
 }
 

@@ -90,7 +90,7 @@ impl View<'_> {
     }
 
     /// Encodes a message of a chunked snapshot transfer.
-    pub(super) fn transfer(&self, snapshot: SnapshotId, says: TransferMessage) -> Bytes {
-        SnapshotTransfer { sender: self.me, term: self.term, snapshot, says }.to_bytes()
+    pub(super) fn transfer(&self, snapshot: SnapshotId, body: TransferMessage) -> Bytes {
+        SnapshotTransfer { sender: self.me, term: self.term, snapshot, body }.to_bytes()
     }
 }

@@ -347,7 +347,7 @@ impl Census {
             group: raft.name().as_str().into(),
             nonce: self.nonce.wrapping_add(self.round),
             assigned: around.assignment.is_some(),
-            rejoins: (self.rejoins && !raft.stands_aside()).then(|| raft.term()),
+            rejoins: (self.rejoins && !raft.is_halted()).then(|| raft.term()),
         };
         for server in servers.into_iter().filter(|server| *server != raft.me()) {
             send(context.out, raft.me(), server, Step::Poll(poll.clone()));

@@ -23,7 +23,7 @@ impl Member {
         let (raft, stream) = (&self.raft, around.machine.stream());
         let disk = Disk {
             is_opening: raft.is_opening(),
-            is_halted: raft.stands_aside(),
+            is_halted: raft.is_halted(),
             has_applied: matches!(around.machine, Machine::Plain { has_state: true, .. }),
             is_intact: raft.is_intact(),
             is_forked: raft.recovery().is_forked(),

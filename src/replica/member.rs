@@ -186,7 +186,7 @@ impl Member {
         if !self.policy.takes_census {
             return None;
         }
-        if self.raft.stands_aside() {
+        if self.raft.is_halted() {
             self.settle_halt(context, around);
             return None;
         }

@@ -19,7 +19,7 @@ impl Member {
     pub(crate) fn next_rollback<'a>(&self, cluster: &'a ClusterFacts) -> Option<&'a Rollback> {
         let rollback = cluster.rollbacks.iter().find(|rollback| rollback.number > self.reviewed)?;
         let raft = &self.raft;
-        let is_busy = raft.stands_aside() || raft.is_opening() || raft.is_survivor();
+        let is_busy = raft.is_halted() || raft.is_opening() || raft.is_survivor();
         (self.policy.takes_census && !is_busy).then_some(rollback)
     }
 

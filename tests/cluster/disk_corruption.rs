@@ -314,7 +314,7 @@ fn a_log_outlasts_a_newer_snapshot_while_its_member_catches_up() {
 
 /// Two of three lost their logs: they elect no leader, and report that, until the third is back.
 #[test]
-fn a_quorum_of_impaired_members_waits_for_one_that_is_whole() {
+fn a_quorum_of_impaired_members_waits_for_one_that_is_complete() {
     let mut cluster = busy(500, Setup::plain(3));
     let followers = cluster.followers(GROUP);
     let leader = cluster.wait_for_leader(GROUP);

@@ -147,7 +147,8 @@ fn a_dead_server_is_replaced_in_either_order() {
         // The dead server returns, and learns that its replica is out of date.
         cluster.restart(N3);
         cluster.run_for(SECOND);
-        let read = Request::Read { first: Sequence::new(1), most: 1, bytes: ByteCount::new(99) };
+        let read =
+            Request::Read { first: Sequence::new(1), max_messages: 1, bytes: ByteCount::new(99) };
         assert_eq!(answer(&mut cluster, N4, read.clone()), 1);
         let refused = answer(&mut cluster, N3, read).to_string();
         assert!(refused.contains("not a member of the stream: it was removed"), "{refused}");

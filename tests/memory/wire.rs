@@ -38,8 +38,8 @@ fn takes_none<T, E: std::fmt::Debug>(bytes: &[u8], decode: impl Fn(&Bytes) -> Re
 fn part(bytes: &'static [u8]) -> SnapshotTransfer {
     let (sender, term, index) = (PeerId::from_name("n1"), Term::new(9), Index::new(7));
     let snapshot = SnapshotId { index, term, length: 1 << 40, seal: *b"12345678" };
-    let says = TransferMessage::Part { offset: 1 << 20, bytes: Bytes::from_static(bytes) };
-    SnapshotTransfer { sender, term, snapshot, says }
+    let body = TransferMessage::Part { offset: 1 << 20, bytes: Bytes::from_static(bytes) };
+    SnapshotTransfer { sender, term, snapshot, body }
 }
 
 /// The end of a catchup with this state, at record 7.
@@ -53,9 +53,9 @@ fn ending(state: &[u8]) -> Vec<u8> {
 /// A comparison message between two members of a stream.
 fn comparison() -> Comparison {
     let digest = RangeDigest { messages: 4096, sum: 1 << 50 };
-    let says = ComparisonMessage::Has { digest, applied: Index::new(9) };
+    let body = ComparisonMessage::Response { digest, applied: Index::new(9) };
     let (sender, first, last) = (PeerId::from_name("n1"), Sequence::new(1), Sequence::MAX);
-    Comparison { sender, first, last, says }
+    Comparison { sender, first, last, body }
 }
 
 #[test]

@@ -24,7 +24,7 @@ struct Cluster {
     servers: Servers,
     random: Random,
     bounds: ConsumerBounds,
-    most_replicated_assets: u64,
+    max_ha_assets: u64,
     leader: Option<PeerId>,
     bound: bool,
 }
@@ -50,7 +50,7 @@ impl Cluster {
             servers: names.iter().map(|name| (id(name), server(name))).collect(),
             random: Random::new(1),
             bounds: ConsumerBounds::default(),
-            most_replicated_assets: 0,
+            max_ha_assets: 0,
             leader: None,
             bound: false,
         }
@@ -76,7 +76,7 @@ impl Cluster {
             foresight,
             servers: &self.servers,
             bounds: self.bounds,
-            most_replicated_assets: self.most_replicated_assets,
+            max_ha_assets: self.max_ha_assets,
             leader: self.leader,
             bound: self.bound,
             now: GoTime::from_unix_nanos(1),
@@ -169,7 +169,7 @@ fn a_pedantic_client_says_of_its_wait_what_its_backoff_says() {
 #[test]
 fn servers_with_too_many_replicated_assets_take_no_more_of_them() {
     let mut cluster = Cluster::new(|_| {});
-    cluster.most_replicated_assets = 10;
+    cluster.max_ha_assets = 10;
     let full = |cluster: &mut Cluster, replicated_assets| {
         let mut server = cluster.servers.get(&id("n2")).expect("one of three").clone();
         server.resources = Some(Resources { replicated_assets, ..Resources::default() });

@@ -452,8 +452,11 @@ fn relayed_tasks_take_effect_at_most_once_through_moves_restarts_and_an_unreliab
         }
         servers.dice = None;
         servers.wait(SECOND * 30);
-        let read =
-            Request::Read { first: Default::default(), most: 999, bytes: ByteCount::new(1 << 20) };
+        let read = Request::Read {
+            first: Default::default(),
+            max_messages: 999,
+            bytes: ByteCount::new(1 << 20),
+        };
         let Ok(Relayed::Done(Success::Messages { messages: stored, .. })) =
             servers.relay(0, stream(), Task::Request(read))
         else {

@@ -67,8 +67,7 @@ fn place_with(
     ignored: &[PeerId],
 ) -> Result<Vec<String>, NoPlace> {
     let members: Vec<_> = servers.iter().map(|(peer, _)| peer).collect();
-    let field =
-        Field { members: &members, servers, assignments, unique_tag, most_replicated_assets: 10 };
+    let field = Field { members: &members, servers, assignments, unique_tag, max_ha_assets: 10 };
     let wanted = Wanted {
         replicas: usize::try_from(config.num_replicas).expect("not many"),
         cluster: "C",
@@ -195,7 +194,7 @@ fn the_seed_decides_between_equals() {
         servers: &equal,
         assignments: &assignments,
         unique_tag: "",
-        most_replicated_assets: 0,
+        max_ha_assets: 0,
     };
     let wanted = Wanted {
         replicas: 1,

@@ -81,7 +81,7 @@ fn a_catchup_ends_with_its_leader_and_with_its_disk() {
     node.disk.fail_writes = true;
     node.feed(&record(1));
     assert!(node.status().aside.is_some());
-    let (found, why) = (Gap { have: Index::new(1), ..found }, Cancelled::Aside);
+    let (found, why) = (Gap { have: Index::new(1), ..found }, Cancelled::Halted);
     assert_eq!(node.status().catchup, Catchup::Cancelled { gap: found, why });
     assert!(!node.listens(&inbox));
 }

@@ -195,7 +195,7 @@ fn a_read_that_completes_after_a_failed_store_change_returns_no_messages() {
         node.request(Request::Publish { subject, header, payload });
         node.disk.hold_loads = true;
         let (first, bytes) = (Sequence::new(1), ByteCount::new(99));
-        let read = node.request(Request::Read { first, most: 1, bytes });
+        let read = node.request(Request::Read { first, max_messages: 1, bytes });
         assert_eq!(node.answer_to(read), None);
         if fails {
             let damage = Damage { file: "1.seg".into(), offset: None, what: "I/O error".into() };

@@ -148,7 +148,7 @@ fn a_halted_member_refuses_a_checkpoint() {
     let aside = node.status().aside.expect("its disk failed");
     node.news();
     let told = node.checkpoint(CheckpointStep::Begin { force: true });
-    assert_eq!(told, [CheckpointUpdate::Refused(SnapshotRefusal::Aside(aside))]);
+    assert_eq!(told, [CheckpointUpdate::Refused(SnapshotRefusal::Halted(aside))]);
 }
 
 /// The effect of the record is unknown.

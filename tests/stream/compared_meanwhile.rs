@@ -49,8 +49,8 @@ fn tell_of(replica: &mut Replica, sender: PeerId, of: PeerId, sequence: u64) {
 
 fn difference(replica: &mut Replica, sender: PeerId, of: PeerId, sequence: u64) -> Sent {
     let (first, last) = (Sequence::new(sequence), Sequence::new(sequence));
-    let says = ComparisonMessage::Differs { of, more: false };
-    let payload = Comparison { sender, first, last, says }.to_bytes();
+    let body = ComparisonMessage::Differs { of, more: false };
+    let payload = Comparison { sender, first, last, body }.to_bytes();
     let sync = subject::sync_subject_for_stream(&mut replica.random);
     let subject = subject::comparison(&sync);
     Sent { from: sender, to: replica.me, subject, reply: None, payload }
@@ -126,7 +126,7 @@ fn a_majority_of_members_before_is_none() {
     let is_last = |sent: &Sent| {
         let Ok(answer) = Comparison::decode(&sent.payload) else { return false };
         let single = (answer.first.get(), answer.last.get()) == (50, 50);
-        single && matches!(answer.says, ComparisonMessage::Has { .. })
+        single && matches!(answer.body, ComparisonMessage::Response { .. })
     };
     let mut gone = false;
     while let Some(sent) = all.iter_mut().find_map(|replica| replica.sent.pop_front()) {

@@ -365,8 +365,8 @@ fn digests_of_non_members_are_ignored() {
     let Comparison { first, last, .. } = Comparison::decode(&question.payload).expect("a question");
     let applied = all[0].stream.applied();
     for stranger in ["n8", "n9"].map(PeerId::from_name) {
-        let says = ComparisonMessage::Has { digest: RangeDigest::default(), applied };
-        let payload = Comparison { sender: stranger, first, last, says }.to_bytes();
+        let body = ComparisonMessage::Response { digest: RangeDigest::default(), applied };
+        let payload = Comparison { sender: stranger, first, last, body }.to_bytes();
         let subject = question.reply.clone().expect("an inbox");
         let to = all[0].me;
         all[0].receive(&Sent { from: stranger, to, subject, reply: None, payload });

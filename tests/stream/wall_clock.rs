@@ -45,7 +45,8 @@ fn publish(node: &mut Lone, fields: &str) -> String {
 }
 
 fn messages(node: &mut Lone) -> Vec<Message> {
-    let read = Request::Read { first: Sequence::new(1), most: 10, bytes: ByteCount::new(10_000) };
+    let read =
+        Request::Read { first: Sequence::new(1), max_messages: 10, bytes: ByteCount::new(10_000) };
     let id = node.request(read);
     let Some(Answer::Messages { messages, .. }) = node.answer_to(id) else { panic!("no messages") };
     messages.clone()

@@ -384,7 +384,7 @@ impl Client {
         max_messages: usize,
         bytes: ByteCount,
     ) -> Result<(Vec<Message>, Option<Sequence>)> {
-        match self.request(stream, &Request::Read { first, most: max_messages, bytes }).await? {
+        match self.request(stream, &Request::Read { first, max_messages, bytes }).await? {
             Answer::Messages { messages, next } => Ok((messages, next)),
             Answer::Json(json) => Err(match refusal(&json) {
                 Some(error) => ClientError::Refused(error),

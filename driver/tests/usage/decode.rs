@@ -340,12 +340,12 @@ fn entries_are_summarized_in_text_and_whole_in_json() {
 fn a_snapshot_in_parts_is_no_append_entry() {
     let snapshot =
         SnapshotId { index: Index::new(70), term: Term::new(3), length: 9000, seal: *b"12345678" };
-    let message = |name, says| {
+    let message = |name, body| {
         let sender = PeerId::from_name(name);
-        hex(&SnapshotTransfer { sender, term: Term::new(4), snapshot, says }.to_bytes())
+        hex(&SnapshotTransfer { sender, term: Term::new(4), snapshot, body }.to_bytes())
     };
     let offer = message("n1", TransferMessage::Offer { part: 4096 });
-    let ask = message("n2", TransferMessage::Ask { offset: 4096, bytes: 5 });
+    let ask = message("n2", TransferMessage::Request { offset: 4096, bytes: 5 });
     let part = TransferMessage::Part { offset: 4096, bytes: b"bytes"[..].into() };
     let part = message("n1", part);
     let offered = "offers snapshot at index 70, 9000 bytes";

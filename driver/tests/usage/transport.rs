@@ -464,7 +464,10 @@ async fn a_restricted_certificate_is_denied_other_requests() {
     // Each request with the lowest level that allows it.
     let requests = [
         (0, Request::Info),
-        (0, Request::Read { first: sequence, most: 1, bytes: jetwake::ids::ByteCount::MAX }),
+        (
+            0,
+            Request::Read { first: sequence, max_messages: 1, bytes: jetwake::ids::ByteCount::MAX },
+        ),
         (1, publish("Nats-Expected-Stream: S\r\nColor: blue")),
         (2, publish("Nats-Rollup: all")),
         (2, publish("Nats-Schedule: @hourly")),

@@ -298,7 +298,7 @@ fn by_template(ack: PublishAck, error: Option<ApiError>) {
         write(&mut bytes);
         assert_eq!(bytes.len(), length, "length foretold for {}", bytes.escape_ascii());
         let read = PublishAckResponse::decode(&bytes.into(), &Limits::default());
-        PublishAckResponse { whole: None, ..read.expect("a template writes JSON") }
+        PublishAckResponse { raw: None, ..read.expect("a template writes JSON") }
     }
     let PublishAck { stream, sequence, domain, value, batch_id, batch_size, .. } = ack;
     let template = PublishAckTemplate::new(&stream, Some(&domain));

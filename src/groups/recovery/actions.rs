@@ -74,7 +74,7 @@ pub(in crate::groups) fn settle_census(group: &mut Group, context: &mut Context<
 /// Runs a step with the result of a read, and notes if that halts the replica.
 pub(in crate::groups) fn after_read(group: &mut Group, step: impl FnOnce(&mut Group)) {
     let has_stopped = |group: &Group| {
-        group.member.raft.stands_aside()
+        group.member.raft.is_halted()
             || group.stream().is_some_and(|stream| stream.stopped().is_some())
     };
     let had_stopped = has_stopped(group);

@@ -83,7 +83,7 @@ fn shared_in_memory(groups: &Groups) -> impl Iterator<Item = &Group> {
         group.in_memory
             && is_shared
             && group.member.takes_census()
-            && !group.member.raft.stands_aside()
+            && !group.member.raft.is_halted()
             && group.member.raft.last_index() > Index::ZERO
     })
 }

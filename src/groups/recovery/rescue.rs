@@ -75,7 +75,7 @@ impl Tickets {
             if !is_meant && group.meta().is_none() {
                 continue;
             }
-            if group.member.raft.stands_aside() {
+            if group.member.raft.is_halted() {
                 let server = groups.config.name.clone();
                 let reason = group.status().aside.unwrap_or_default();
                 list.halted.push(HaltedReplica { server, name, reason });

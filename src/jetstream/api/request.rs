@@ -242,8 +242,7 @@ impl ApiRequest {
     }
 
     /// Whether the request is read-only.
-    #[doc(alias = "is_read_only")]
-    pub const fn is_question(&self) -> bool {
+    pub const fn is_read_only(&self) -> bool {
         !matches!(
             self,
             Self::CreateStream { .. }

@@ -76,7 +76,7 @@ impl Arrivals {
         // Only jetwake sends chunks.
         self.probes = true;
         self.receiver.hear(now);
-        if let TransferMessage::Offer { .. } = transfer.says {
+        if let TransferMessage::Offer { .. } = transfer.body {
             self.receiver.skip_to(transfer.snapshot.index.next().get());
         }
     }

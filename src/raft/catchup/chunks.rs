@@ -82,8 +82,8 @@ impl CatchupSender<'_, '_> {
             let what = format!("the file ends before byte {offset}");
             return Some(Effect::corrupt(id.index, what));
         }
-        let says = TransferMessage::Part { offset, bytes };
-        self.send(self.env.view.transfer(id, says));
+        let body = TransferMessage::Part { offset, bytes };
+        self.send(self.env.view.transfer(id, body));
         None
     }
 

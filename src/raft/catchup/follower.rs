@@ -58,7 +58,6 @@ pub enum Catchup {
         covers: Index,
     },
     /// A large snapshot is arriving in chunks, in place of records that the leader has compacted.
-    #[doc(alias = "Chunks")]
     Parts {
         /// The remaining gap.
         gap: Gap,
@@ -96,8 +95,7 @@ pub enum Cancelled {
     /// The leader is gone, and this member is campaigning.
     Campaign,
     /// The member has halted.
-    #[doc(alias = "Halted")]
-    Aside,
+    Halted,
 }
 
 impl Catchup {
@@ -140,7 +138,7 @@ impl fmt::Display for Cancelled {
         match self {
             Self::NewTerm(term) => write!(f, "term {term} began"),
             Self::Campaign => f.write_str("the leader is gone"),
-            Self::Aside => f.write_str("the member halted"),
+            Self::Halted => f.write_str("the member halted"),
         }
     }
 }

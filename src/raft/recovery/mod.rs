@@ -103,7 +103,6 @@ impl RecoveryState {
 }
 
 /// A group's bootstrap history, as known before this server's member is opened.
-#[doc(alias = "bootstrap")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Founding {
     /// Nothing: the assigned members may have changed since the group was created.

@@ -117,7 +117,7 @@ impl Snapshots {
     ) -> Option<Effect> {
         let checkpoint = self.checkpoint_of(env.out, id)?;
         let reader = checkpoint.reading.as_mut()?;
-        match (reader.push(part), reader.is_whole()) {
+        match (reader.push(part), reader.is_complete()) {
             (Err(error), _) => return Some(Effect::corrupt(checkpoint.before, error)),
             // The chunk held only the file header.
             (Ok(part), false) if part.is_empty() => self.load_next_chunk(env, id),
@@ -215,7 +215,7 @@ impl Snapshots {
         self.loads.cancel(|load| {
             matches!(load, Load::Checkpoint { .. } | Load::LastSnapshot(_) | Load::Readback)
         });
-        if parts && !matches!(why, SnapshotRefusal::Aside(_)) {
+        if parts && !matches!(why, SnapshotRefusal::Halted(_)) {
             out.write(self.group, LogChange::DropSnapshotParts);
         }
         self.refuse_checkpoint(out, id, why);

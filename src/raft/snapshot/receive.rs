@@ -70,12 +70,12 @@ impl Snapshots {
         transfer: SnapshotTransfer,
     ) -> Result<Option<Effect>, DropReason> {
         let id = transfer.snapshot;
-        match transfer.says {
+        match transfer.body {
             TransferMessage::Offer { part } => self.take_offer(env, active, id, part),
             TransferMessage::Part { offset, bytes } => {
                 self.receive_chunk(env, id, offset, bytes).map(|()| None)
             }
-            TransferMessage::Ask { .. } => Ok(None),
+            TransferMessage::Request { .. } => Ok(None),
         }
     }
 
@@ -164,8 +164,8 @@ impl Snapshots {
             }
             incoming.requested += bytes;
             incoming.awaited.insert(offset, bytes);
-            let says = TransferMessage::Ask { offset, bytes };
-            active.send(env.out, env.view.transfer(incoming.id, says));
+            let body = TransferMessage::Request { offset, bytes };
+            active.send(env.out, env.view.transfer(incoming.id, body));
         }
     }
 
@@ -175,7 +175,7 @@ impl Snapshots {
         if let Some((&offset, &bytes)) = incoming.awaited.first_key_value() {
             active.send(
                 env.out,
-                env.view.transfer(incoming.id, TransferMessage::Ask { offset, bytes }),
+                env.view.transfer(incoming.id, TransferMessage::Request { offset, bytes }),
             );
         }
     }
@@ -185,7 +185,8 @@ impl Snapshots {
         let Some(id) = self.incoming.as_ref().map(|it| it.id).or(self.file_in_readback()) else {
             return;
         };
-        active.send(env.out, env.view.transfer(id, TransferMessage::Ask { offset: 0, bytes: 0 }));
+        active
+            .send(env.out, env.view.transfer(id, TransferMessage::Request { offset: 0, bytes: 0 }));
         active.until = env.now + env.timers.log_catchup_stall / 2;
     }
 

@@ -63,7 +63,7 @@ impl Snapshots {
         let Next::Ready(data) = &mut restore.next else { return None };
         let (position, offset, data) = (restore.position, restore.delivered, core::mem::take(data));
         (restore.next, restore.delivered) = (Next::Awaited, offset + data.len() as u64);
-        let last = self.restore.take_if(|restore| restore.reader.is_whole()).is_some();
+        let last = self.restore.take_if(|restore| restore.reader.is_complete()).is_some();
         Some(Installed { position, offset, data, last })
     }
 
@@ -101,7 +101,7 @@ impl Snapshots {
         // valid snapshot.
         match restore.reader.push(part) {
             Err(error) => return Some(Effect::corrupt(restore.position.index, error)),
-            Ok(data) if !data.is_empty() || restore.reader.is_whole() => {
+            Ok(data) if !data.is_empty() || restore.reader.is_complete() => {
                 restore.next = Next::Ready(data)
             }
             // The chunk held only the file header.

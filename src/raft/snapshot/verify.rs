@@ -66,7 +66,7 @@ impl Snapshots {
         let SnapshotTask::Verifying(readback) = &mut self.task else { return None };
         let reader = readback.reading.as_mut()?;
         let read = match reader.push(part) {
-            Ok(_) if !reader.is_whole() => return self.read_back(env),
+            Ok(_) if !reader.is_complete() => return self.read_back(env),
             Ok(_) => readback.reading.take()?.finish(),
             Err(error) => Err(error),
         };

@@ -26,7 +26,7 @@ impl Checks<'_> {
     ) -> Result<(), ApiError> {
         let (allowed, size) = (&context.common.allowed, subject.len() as u64 + length + FRAMING);
         // As at the other storage limits, the last message may cross this one.
-        let part = if !self.has_room_for(context, (0, 1)) {
+        let part = if !self.has_capacity_for(context, (0, 1)) {
             Part::Messages
         } else if !allowed.admits(Part::Subjects) && self.contents.index.last_of(subject).is_none()
         {
@@ -85,14 +85,14 @@ impl Checks<'_> {
         (messages, bytes): (u64, u64),
     ) -> Result<(), ApiError> {
         let is_reserved = self.contents.is_reserved;
-        match bytes == 0 || is_reserved || self.has_room_for(context, (messages, bytes)) {
+        match bytes == 0 || is_reserved || self.has_capacity_for(context, (messages, bytes)) {
             true => Ok(()),
             false => Err(ApiError::out_of_memory(Part::Messages)),
         }
     }
 
     #[inline]
-    fn has_room_for(&self, context: &Context<'_>, (messages, bytes): (u64, u64)) -> bool {
+    fn has_capacity_for(&self, context: &Context<'_>, (messages, bytes): (u64, u64)) -> bool {
         if self.config.storage == StorageType::File {
             return true;
         }

@@ -270,8 +270,8 @@ impl LeaderScrub {
             Read::Moved => return self.halve_range(turn, (first, last)),
             Read::All(own) => own,
         };
-        let says = ComparisonMessage::Asks { applied: turn.contents.applied.index };
-        let query = Comparison { sender: turn.peers.me, first, last, says }.to_bytes();
+        let body = ComparisonMessage::Request { applied: turn.contents.applied.index };
+        let query = Comparison { sender: turn.peers.me, first, last, body }.to_bytes();
         let inbox = turn.ask(self.queried.clone(), subject::comparison(&turn.contents.sync), query);
         let (until, answers) =
             (turn.context.now + turn.context.timers.catchup_start, SortedMap::new());
@@ -287,8 +287,8 @@ impl LeaderScrub {
         at: &Subject,
         payload: &Bytes,
     ) -> Option<Findings> {
-        let Comparison { sender, first, last, says } = Comparison::decode(payload).ok()?;
-        let ComparisonMessage::Has { digest, applied } = says else { return None };
+        let Comparison { sender, first, last, body } = Comparison::decode(payload).ok()?;
+        let ComparisonMessage::Response { digest, applied } = body else { return None };
         if self.late.as_ref() == Some(at) && turn.peers.members.contains(&sender) {
             self.handle_late_response(turn.context.out, sender);
             return None;
@@ -389,8 +389,8 @@ fn fingerprint(contents: &Contents) -> Fingerprint {
 
 fn send_differences(turn: &mut Turn<'_, '_>, of: PeerId, runs: &[(Sequence, Sequence)]) {
     for (place, &(first, last)) in (1..).zip(runs) {
-        let says = ComparisonMessage::Differs { of, more: place < runs.len() };
-        let comparison = Comparison { sender: turn.peers.me, first, last, says };
+        let body = ComparisonMessage::Differs { of, more: place < runs.len() };
+        let comparison = Comparison { sender: turn.peers.me, first, last, body };
         turn.send(of, subject::comparison(&turn.contents.sync), comparison.to_bytes());
     }
 }

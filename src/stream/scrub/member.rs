@@ -36,15 +36,15 @@ impl Scrubber {
         payload: &Bytes,
     ) -> Option<Findings> {
         let refused = |error| Report::Refused { from, why: alloc::format!("{error}") };
-        let Comparison { sender, first, last, says } = Comparison::decode(payload)
+        let Comparison { sender, first, last, body } = Comparison::decode(payload)
             .map_err(|error| turn.context.out.report(turn.contents.group, refused(error)))
             .ok()?;
         // Over NATS the sender is unknown, and a node also receives its own messages.
         if sender == turn.peers.me || from.is_some_and(|from| from != sender) || first > last {
             return None;
         }
-        match (says, reply) {
-            (ComparisonMessage::Asks { applied: min_applied }, Some(inbox)) => {
+        match (body, reply) {
+            (ComparisonMessage::Request { applied: min_applied }, Some(inbox)) => {
                 // If this member becomes the leader, it will expect responses from the sender.
                 if turn.peers.members.contains(&sender) {
                     self.jetwake_peers.insert(sender);
@@ -97,8 +97,8 @@ impl Scrubber {
         };
         let request = self.request.take().filter(|_| exact)?;
         let DigestRequest { by, inbox, range: (first, last), .. } = *request;
-        let says = ComparisonMessage::Has { digest, applied: turn.contents.applied.index };
-        turn.send(by, inbox, Comparison { sender: turn.peers.me, first, last, says }.to_bytes());
+        let body = ComparisonMessage::Response { digest, applied: turn.contents.applied.index };
+        turn.send(by, inbox, Comparison { sender: turn.peers.me, first, last, body }.to_bytes());
         Some(Findings::through(last))
     }
 

@@ -145,8 +145,8 @@ mod tests {
 
     const ONE: Sequence = Sequence::new(1);
 
-    fn message(sender: &str, says: ComparisonMessage) -> Bytes {
-        Comparison { sender: PeerId::from_name(sender), first: ONE, last: ONE, says }.to_bytes()
+    fn message(sender: &str, body: ComparisonMessage) -> Bytes {
+        Comparison { sender: PeerId::from_name(sender), first: ONE, last: ONE, body }.to_bytes()
     }
 
     #[test]
@@ -160,7 +160,8 @@ mod tests {
             scrubber.handle_read(turn, true, load, &[stored(1)], None);
             let ((inbox, _), digest) = (next_request(turn), RangeDigest::default());
             let [first, second] = ["n2", "n3"].map(|peer| {
-                let has = message(peer, ComparisonMessage::Has { digest, applied: Index::ZERO });
+                let has =
+                    message(peer, ComparisonMessage::Response { digest, applied: Index::ZERO });
                 scrubber.handle_response(turn, None, &inbox, &has)
             });
             assert_eq!(first, None);
@@ -172,8 +173,8 @@ mod tests {
     fn only_the_leader_makes_a_member_refetch() {
         with_replica(1, |turn| {
             let [other, leader] = ["n3", "n2"].map(|peer| {
-                let says = ComparisonMessage::Differs { of: turn.peers.me, more: false };
-                Scrubber::default().handle_message(turn, true, None, None, &message(peer, says))
+                let body = ComparisonMessage::Differs { of: turn.peers.me, more: false };
+                Scrubber::default().handle_message(turn, true, None, None, &message(peer, body))
             });
             assert_eq!(other, None);
             assert_eq!(leader.unwrap().refetch, [(ONE, ONE)]);

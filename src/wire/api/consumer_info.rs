@@ -66,8 +66,7 @@ pub struct ConsumerInfo {
     pub pause_remaining: i64,
     /// The time at which this information was collected.
     #[serde(default, rename = "ts")]
-    #[doc(alias = "timestamp")]
-    pub gathered: GoTime,
+    pub timestamp: GoTime,
     /// The consumer's priority groups.
     #[serde(default, skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub priority_groups: Vec<PriorityGroupState>,
@@ -77,8 +76,7 @@ pub struct ConsumerInfo {
     /// The original bytes, if they contain unknown fields. When set, the encoders write these bytes
     /// instead of the other fields. Shares the input's memory.
     #[serde(skip)]
-    #[doc(alias = "raw")]
-    pub whole: Option<Bytes>,
+    pub raw: Option<Bytes>,
 }
 
 /// A consumer sequence and stream sequence, with the time of the last activity.
@@ -118,7 +116,7 @@ impl ConsumerInfo {
         const FORMAT: &str = "consumer_info";
         let document = go_json::open(FORMAT, Framing::Bare, bytes, limits)?;
         let (info, unknown): (Self, _) = go_json::parse_all(FORMAT, document, &[])?;
-        Ok(Self { whole: unknown.map(|_| bytes.clone()), ..info })
+        Ok(Self { raw: unknown.map(|_| bytes.clone()), ..info })
     }
 }
 
@@ -139,8 +137,7 @@ pub struct ConsumerInfoResponse {
     /// The original bytes, if they contain unknown fields. When set, the encoders write these bytes
     /// instead of the other fields. Shares the input's memory.
     #[serde(skip)]
-    #[doc(alias = "raw")]
-    pub whole: Option<Bytes>,
+    pub raw: Option<Bytes>,
 }
 
 /// The response's fields other than the consumer's.
@@ -155,12 +152,12 @@ struct Head {
 impl ConsumerInfoResponse {
     /// Creates a successful response.
     pub fn info(response_type: ResponseType, info: ConsumerInfo) -> Self {
-        Self { response_type, error: None, info: Some(Box::new(info)), whole: None }
+        Self { response_type, error: None, info: Some(Box::new(info)), raw: None }
     }
 
     /// Creates an error response.
     pub fn error(response_type: ResponseType, error: ApiError) -> Self {
-        Self { response_type, error: Some(error), info: None, whole: None }
+        Self { response_type, error: Some(error), info: None, raw: None }
     }
 
     /// Decodes a response.
@@ -188,8 +185,8 @@ impl ConsumerInfoResponse {
             }
             info = Some(Box::new(consumer));
         }
-        let whole = unknown.map(|_| bytes.clone());
-        Ok(Self { response_type: head.response_type, error: head.error, info, whole })
+        let raw = unknown.map(|_| bytes.clone());
+        Ok(Self { response_type: head.response_type, error: head.error, info, raw })
     }
 }
 

@@ -220,8 +220,7 @@ pub struct ApiResponse {
     /// The original bytes, if they contain unknown fields or an unknown type. When set, the
     /// encoders write these bytes instead of the other fields. Shares the input's memory.
     #[serde(skip)]
-    #[doc(alias = "raw")]
-    pub whole: Option<Bytes>,
+    pub raw: Option<Bytes>,
 }
 
 /// Deserializes a response type, mapping an unknown one to `None`.
@@ -271,7 +270,7 @@ impl ApiResponse {
 
     fn plain(response_type: ResponseType, error: Option<ApiError>, success: bool) -> Self {
         let purged = (response_type == ResponseType::StreamPurge).then_some(0);
-        Self { response_type: Some(response_type), error, success, purged, whole: None }
+        Self { response_type: Some(response_type), error, success, purged, raw: None }
     }
 
     /// Decodes a response.
@@ -286,7 +285,7 @@ impl ApiResponse {
         let document = go_json::open(FORMAT, Framing::Bare, bytes, limits)?;
         let (mut response, unknown): (Self, _) = go_json::parse_all(FORMAT, document, &[])?;
         if unknown.is_some() || response.response_type.is_none() {
-            response.whole = Some(bytes.clone());
+            response.raw = Some(bytes.clone());
         }
         Ok(response)
     }

@@ -15,7 +15,6 @@ use crate::wire::codec::go_json::{Framing, is_zero, json_encoders};
 
 /// The streams or consumers whose information is missing from a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-#[doc(alias = "Missing")]
 pub struct Untold {
     /// The names for which no information is available.
     #[serde(skip_serializing_if = "is_zero")]
@@ -45,7 +44,6 @@ pub struct StreamList<T> {
     /// The streams.
     pub streams: Vec<T>,
     /// The streams that are missing from the page.
-    #[doc(alias = "missing")]
     pub untold: Untold,
 }
 
@@ -74,7 +72,6 @@ pub struct ConsumerList<T> {
     pub consumers: Vec<T>,
     /// The consumers that are missing from the page.
     #[serde(flatten)]
-    #[doc(alias = "missing")]
     pub untold: Untold,
 }
 

@@ -61,8 +61,7 @@ pub struct PublishAckResponse {
     /// as a template's do for a domain or a duplicate. When set, the encoders write these bytes
     /// instead of the other fields. Shares the input's memory.
     #[serde(skip)]
-    #[doc(alias = "raw")]
-    pub whole: Option<Bytes>,
+    pub raw: Option<Bytes>,
 }
 
 /// The error, and whether an acknowledgement is present.
@@ -76,7 +75,7 @@ impl PublishAckResponse {
     /// Creates the response with which `stream` rejects a message.
     pub fn error(stream: impl Into<String>, error: ApiError) -> Self {
         let ack = PublishAck { stream: stream.into(), ..PublishAck::default() };
-        Self { error: Some(error), ack: Some(ack), whole: None }
+        Self { error: Some(error), ack: Some(ack), raw: None }
     }
 
     /// Decodes a response from either encoder. Allocates its strings, and a re-encoded copy of the
@@ -88,9 +87,9 @@ impl PublishAckResponse {
         let document = go_json::open(FORMAT, Framing::Bare, bytes, limits)?;
         let head: Head = go_json::parse(FORMAT, Framing::Bare, document)?;
         let ack = head.stream.map(|_| go_json::parse(FORMAT, Framing::Bare, document));
-        let mut response = Self { error: head.error, ack: ack.transpose()?, whole: None };
+        let mut response = Self { error: head.error, ack: ack.transpose()?, raw: None };
         if response.to_bytes() != bytes {
-            response.whole = Some(bytes.clone());
+            response.raw = Some(bytes.clone());
         }
         Ok(response)
     }

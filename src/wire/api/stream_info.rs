@@ -51,16 +51,14 @@ pub struct StreamInfo {
     pub alternates: Vec<StreamAlternate>,
     /// The time at which this information was collected.
     #[serde(rename = "ts", default)]
-    #[doc(alias = "timestamp")]
-    pub gathered: GoTime,
+    pub timestamp: GoTime,
     /// The reason it is offline. Sent only between servers.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub offline_reason: String,
     /// The original bytes, if they contain unknown fields. When set, the encoders write these bytes
     /// instead of the other fields. Shares the input's memory.
     #[serde(skip)]
-    #[doc(alias = "raw")]
-    pub whole: Option<Bytes>,
+    pub raw: Option<Bytes>,
 }
 
 /// A stream's state as reported to clients. Also part of a restored stream's assignment.
@@ -161,7 +159,7 @@ impl StreamInfo {
         const FORMAT: &str = "stream_info";
         let document = go_json::open(FORMAT, Framing::Bare, bytes, limits)?;
         let (info, unknown): (Self, _) = go_json::parse_all(FORMAT, document, &[])?;
-        Ok(Self { whole: unknown.map(|_| bytes.clone()), ..info })
+        Ok(Self { raw: unknown.map(|_| bytes.clone()), ..info })
     }
 }
 
@@ -188,8 +186,7 @@ pub struct StreamInfoResponse {
     /// The original bytes, if they contain unknown fields. When set, the encoders write these bytes
     /// instead of the other fields. Shares the input's memory.
     #[serde(skip)]
-    #[doc(alias = "raw")]
-    pub whole: Option<Bytes>,
+    pub raw: Option<Bytes>,
 }
 
 /// The response's fields other than the stream's. They are parsed in a separate pass, because a
@@ -226,14 +223,14 @@ impl StreamInfoResponse {
     pub fn info(response_type: ResponseType, info: StreamInfo) -> Self {
         let page = page_of(response_type);
         let info = Some(Box::new(info));
-        Self { response_type, error: None, page, info, did_create: false, whole: None }
+        Self { response_type, error: None, page, info, did_create: false, raw: None }
     }
 
     /// Creates an error response.
     pub fn error(response_type: ResponseType, error: ApiError) -> Self {
         let page = page_of(response_type);
         let error = Some(error);
-        Self { response_type, error, page, info: None, did_create: false, whole: None }
+        Self { response_type, error, page, info: None, did_create: false, raw: None }
     }
 
     /// Decodes a response.
@@ -271,7 +268,7 @@ impl StreamInfoResponse {
             page,
             info,
             did_create: head.did_create,
-            whole: unknown.map(|_| bytes.clone()),
+            raw: unknown.map(|_| bytes.clone()),
         })
     }
 }

@@ -387,14 +387,14 @@ macro_rules! json_encoders {
 pub(crate) use json_encoders;
 
 /// Like `json_encoders`, for a response that may have unknown fields or different formatting. In
-/// that case its field `whole` holds the original bytes, which the encoders write unchanged.
+/// that case its field `raw` holds the original bytes, which the encoders write unchanged.
 macro_rules! response_encoders {
     ($type:ty, $framing:expr) => {
         impl $type {
             /// The number of bytes that [`encode`](Self::encode) appends. Costs as much as
             /// encoding.
             pub fn encoded_len(&self) -> usize {
-                match &self.whole {
+                match &self.raw {
                     Some(whole) => whole.len(),
                     None => $crate::wire::codec::go_json::encoded_len($framing, self),
                 }
@@ -404,7 +404,7 @@ macro_rules! response_encoders {
             /// writes it. Grows `buffer` at most once, and temporarily allocates a copy of the
             /// document.
             pub fn encode(&self, buffer: &mut impl $crate::wire::Buffer) {
-                match &self.whole {
+                match &self.raw {
                     Some(whole) => buffer.extend_from_slice(whole),
                     None => $crate::wire::codec::go_json::encode($framing, self, buffer),
                 }
@@ -413,7 +413,7 @@ macro_rules! response_encoders {
             /// Like [`encode`](Self::encode), but into a new buffer. Original bytes are shared, not
             /// copied.
             pub fn to_bytes(&self) -> bytes::Bytes {
-                let whole = self.whole.clone();
+                let whole = self.raw.clone();
                 whole.unwrap_or_else(|| $crate::wire::codec::go_json::to_bytes($framing, self))
             }
         }

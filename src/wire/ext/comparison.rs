@@ -27,22 +27,19 @@ pub struct Comparison {
     /// The last sequence of the range.
     pub last: Sequence,
     /// The message's content.
-    #[doc(alias = "message")]
-    pub says: ComparisonMessage,
+    pub body: ComparisonMessage,
 }
 
 /// The content of a [`Comparison`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ComparisonMessage {
     /// The leader requests a member's digest of the range.
-    #[doc(alias = "Request")]
-    Asks {
+    Request {
         /// The index that the member must have applied before it computes the digest.
         applied: Index,
     },
     /// A member responds with its digest.
-    #[doc(alias = "Response")]
-    Has {
+    Response {
         /// The digest of the member's messages in the range.
         digest: RangeDigest,
         /// The member's applied index at that time.
@@ -100,13 +97,13 @@ mod tests {
     fn messages() -> [Comparison; 3] {
         let digest = RangeDigest { messages: 4096, sum: u64::MAX };
         [
-            ComparisonMessage::Asks { applied: Index::new(1 << 40) },
-            ComparisonMessage::Has { digest, applied: Index::new(7) },
+            ComparisonMessage::Request { applied: Index::new(1 << 40) },
+            ComparisonMessage::Response { digest, applied: Index::new(7) },
             ComparisonMessage::Differs { of: PeerId::from_name("n2"), more: true },
         ]
-        .map(|says| {
+        .map(|body| {
             let (first, last) = (Sequence::new(5), Sequence::MAX);
-            Comparison { sender: PeerId::from_name("n1"), first, last, says }
+            Comparison { sender: PeerId::from_name("n1"), first, last, body }
         })
     }
 

@@ -40,8 +40,7 @@ pub struct SnapshotTransfer {
     /// The snapshot being transferred.
     pub snapshot: SnapshotId,
     /// The message's content.
-    #[doc(alias = "message")]
-    pub says: TransferMessage,
+    pub body: TransferMessage,
 }
 
 /// The content of a [`SnapshotTransfer`].
@@ -53,8 +52,7 @@ pub enum TransferMessage {
         part: u64,
     },
     /// The follower requests a range of the file. A request for zero bytes is a keep-alive.
-    #[doc(alias = "Request")]
-    Ask {
+    Request {
         /// The offset of the range.
         offset: u64,
         /// The length of the range.
@@ -75,7 +73,7 @@ struct Head {
     sender: PeerId,
     term: Term,
     snapshot: SnapshotId,
-    says: HeadKind,
+    body: HeadKind,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -83,7 +81,7 @@ enum HeadKind {
     Offer {
         part: u64,
     },
-    Ask {
+    Request {
         offset: u64,
         bytes: u64,
     },
@@ -125,17 +123,17 @@ impl SnapshotTransfer {
 
     /// Splits the message into the postcard value and the bytes that follow it.
     fn pieces(&self) -> (Head, &[u8]) {
-        let (says, part) = match &self.says {
+        let (body, part) = match &self.body {
             TransferMessage::Offer { part } => (HeadKind::Offer { part: *part }, None),
-            TransferMessage::Ask { offset, bytes } => {
-                (HeadKind::Ask { offset: *offset, bytes: *bytes }, None)
+            TransferMessage::Request { offset, bytes } => {
+                (HeadKind::Request { offset: *offset, bytes: *bytes }, None)
             }
             TransferMessage::Part { offset, bytes } => {
                 (HeadKind::Part { offset: *offset }, Some(bytes))
             }
         };
         let Self { sender, term, snapshot, .. } = *self;
-        (Head { sender, term, snapshot, says }, part.map_or(&[][..], |part| part))
+        (Head { sender, term, snapshot, body }, part.map_or(&[][..], |part| part))
     }
 
     /// Decodes a message. The bytes of a part share the input's memory.
@@ -143,14 +141,14 @@ impl SnapshotTransfer {
     /// # Errors
     /// [`WireError`] if the magic or version is wrong, or the message is corrupt.
     pub fn decode(message: &Bytes) -> Result<Self, WireError> {
-        let (Head { sender, term, snapshot, says }, part) = ENVELOPE.open(message)?;
-        let says = match says {
+        let (Head { sender, term, snapshot, body }, part) = ENVELOPE.open(message)?;
+        let body = match body {
             HeadKind::Part { offset } => TransferMessage::Part { offset, bytes: part },
             _ if !part.is_empty() => return Err(ENVELOPE.trailing(message, &part)),
             HeadKind::Offer { part } => TransferMessage::Offer { part },
-            HeadKind::Ask { offset, bytes } => TransferMessage::Ask { offset, bytes },
+            HeadKind::Request { offset, bytes } => TransferMessage::Request { offset, bytes },
         };
-        Ok(Self { sender, term, snapshot, says })
+        Ok(Self { sender, term, snapshot, body })
     }
 }
 
@@ -168,12 +166,12 @@ mod tests {
         };
         [
             TransferMessage::Offer { part: 1 << 20 },
-            TransferMessage::Ask { offset: 5 << 30, bytes: 1 << 20 },
+            TransferMessage::Request { offset: 5 << 30, bytes: 1 << 20 },
             TransferMessage::Part { offset: 5 << 30, bytes: Bytes::from_static(b"some bytes") },
         ]
-        .map(|says| {
+        .map(|body| {
             let sender = PeerId::from_name("n1");
-            SnapshotTransfer { sender, term: Term::new(9), snapshot, says }
+            SnapshotTransfer { sender, term: Term::new(9), snapshot, body }
         })
     }
 

@@ -41,7 +41,6 @@ pub struct RaftGroup {
     /// The initial members. A jetwake extension, present only from the first requested membership
     /// change until the group reports that it has reached its target membership.
     #[serde(with = "peer_text::list", skip_serializing_if = "is_zero")]
-    #[doc(alias = "initial_members")]
     pub founders: Vec<PeerId>,
     /// A number that rises with each update of the stream's configuration, which keeps a server from restoring an
     /// outdated one. A jetwake extension, omitted while zero.
@@ -49,7 +48,6 @@ pub struct RaftGroup {
     pub updates: u64,
     /// The members removed from the group. A jetwake extension, omitted while there are none.
     #[serde(skip_serializing_if = "is_zero")]
-    #[doc(alias = "removed_peers")]
     pub let_go: LetGo,
     /// Unknown fields from newer servers, preserved for re-encoding. Since nats-server 2.15 they
     /// include the target placement (`desired`) and the servers that the group must not return to
@@ -65,7 +63,6 @@ keeps_newer_fields!(RaftGroup);
 /// position is not needed; one that extends further may be.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[doc(alias = "RemovedPeers")]
 pub struct LetGo {
     /// The removed servers.
     #[serde(with = "peer_text::list")]

@@ -132,8 +132,7 @@ impl SnapshotReader {
     }
 
     /// Whether all parts have been pushed.
-    #[doc(alias = "is_complete")]
-    pub const fn is_whole(&self) -> bool {
+    pub const fn is_complete(&self) -> bool {
         self.read == self.length
     }
 
@@ -179,7 +178,7 @@ impl SnapshotReader {
                 return Ok(Bytes::new());
             }
         }
-        if self.is_whole() && self.hash.take().is_some_and(|hash| hash.seal()[..] != self.seal) {
+        if self.is_complete() && self.hash.take().is_some_and(|hash| hash.seal()[..] != self.seal) {
             let at = self.offset().saturating_sub(HASH);
             return Err(error("hash", at, Fault::Checksum));
         }

@@ -135,7 +135,7 @@ fn a_full_disk_in_the_middle_costs_nothing_that_was_there() {
     node.checkpoint(CheckpointStep::Write { id, part: Bytes::from(vec![1; 3 * PART]) });
     node.disk.fail_writes = true;
     let told = node.checkpoint(CheckpointStep::Write { id, part: Bytes::from(vec![1; PART]) });
-    let [CheckpointUpdate::Ended { why: SnapshotRefusal::Aside(_), .. }] = &told[..] else {
+    let [CheckpointUpdate::Ended { why: SnapshotRefusal::Halted(_), .. }] = &told[..] else {
         panic!("{told:?}")
     };
     assert!(node.status().aside.is_some());

@@ -40,16 +40,16 @@ fn say_at(
     inbox: &Subject,
     leader: (&str, u64),
     id: SnapshotId,
-    says: TransferMessage,
+    body: TransferMessage,
 ) {
     let (sender, term) = (PeerId::from_name(leader.0), Term::new(leader.1));
-    let message = SnapshotTransfer { sender, term, snapshot: id, says };
+    let message = SnapshotTransfer { sender, term, snapshot: id, body };
     node.receive(Some(sender), inbox.clone(), Some(PROGRESS), message.to_bytes());
 }
 
-fn say(node: &mut Lone, leader: (&str, u64), id: SnapshotId, says: TransferMessage) {
+fn say(node: &mut Lone, leader: (&str, u64), id: SnapshotId, body: TransferMessage) {
     let inbox = node.inbox().expect("a catchup is under way");
-    say_at(node, &inbox, leader, id, says);
+    say_at(node, &inbox, leader, id, body);
 }
 
 const N2: (&str, u64) = ("n2", 1);
@@ -61,12 +61,12 @@ fn offer(node: &mut Lone, leader: (&str, u64), offered: &Offered) {
 /// The ranges requested since the last call. Other sent messages are discarded.
 fn asked(node: &mut Lone) -> Vec<(u64, u64)> {
     let transfers = node.sent().into_iter().filter_map(|sent| match sent.message {
-        Message::Transfer(transfer) => Some(transfer.says),
+        Message::Transfer(transfer) => Some(transfer.body),
         _ => None,
     });
     transfers
-        .map(|says| match says {
-            TransferMessage::Ask { offset, bytes } => (offset, bytes),
+        .map(|body| match body {
+            TransferMessage::Request { offset, bytes } => (offset, bytes),
             other => panic!("a follower says {other:?}"),
         })
         .collect()

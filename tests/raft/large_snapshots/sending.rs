@@ -31,7 +31,7 @@ fn file(node: &Lone) -> Bytes {
 /// The transfer messages sent since the last call.
 fn transfers(node: &mut Lone) -> Vec<(SnapshotId, TransferMessage)> {
     let said = |sent: Sent| match sent.message {
-        Message::Transfer(transfer) => Some((transfer.snapshot, transfer.says)),
+        Message::Transfer(transfer) => Some((transfer.snapshot, transfer.body)),
         Message::Append(append) => panic!("{append:?} overtakes the snapshot"),
         _ => None,
     };
@@ -41,8 +41,8 @@ fn transfers(node: &mut Lone) -> Vec<(SnapshotId, TransferMessage)> {
 /// A follower asks for bytes of a snapshot.
 fn ask(node: &mut Lone, peer: &str, term: u64, snapshot: SnapshotId, (offset, bytes): (u64, u64)) {
     let sender = PeerId::from_name(peer);
-    let says = TransferMessage::Ask { offset, bytes };
-    let message = SnapshotTransfer { sender, term: Term::new(term), snapshot, says };
+    let body = TransferMessage::Request { offset, bytes };
+    let message = SnapshotTransfer { sender, term: Term::new(term), snapshot, body };
     let progress = node.catchup_progress().expect("it has said where it listens");
     node.receive(Some(sender), progress, None, message.to_bytes());
 }
@@ -55,7 +55,7 @@ fn offer(node: &mut Lone) -> SnapshotId {
         panic!("no offer: {sent:?}")
     };
     assert_eq!(*subject, IN_PARTS);
-    assert_eq!(transfer.says, TransferMessage::Offer { part: PART as u64 });
+    assert_eq!(transfer.body, TransferMessage::Offer { part: PART as u64 });
     transfer.snapshot
 }
 

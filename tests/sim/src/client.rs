@@ -468,7 +468,9 @@ impl Client {
             }
             Task::Step(step) => step.request(),
             Task::Wish(wish) => history.administration.request(wish),
-            Task::Read(first) => Request::Read { first, most: 50, bytes: ByteCount::new(50_000) },
+            Task::Read(first) => {
+                Request::Read { first, max_messages: 50, bytes: ByteCount::new(50_000) }
+            }
         }
     }
 

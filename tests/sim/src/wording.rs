@@ -165,15 +165,15 @@ fn log_catchup(payload: &Bytes) -> Option<Said> {
 }
 
 fn transfer(payload: &Bytes) -> Option<Said> {
-    let SnapshotTransfer { term, snapshot, says, .. } = SnapshotTransfer::decode(payload).ok()?;
+    let SnapshotTransfer { term, snapshot, body, .. } = SnapshotTransfer::decode(payload).ok()?;
     let SnapshotId { index, term: of, length, .. } = snapshot;
     let file = format!("the snapshot through {}", position(index, of));
-    let words = match says {
+    let words = match body {
         TransferMessage::Offer { part } => {
             format!("catchup: offers {file}, {length} bytes in parts of {part}")
         }
-        TransferMessage::Ask { bytes: 0, .. } => format!("is still receiving {file}"),
-        TransferMessage::Ask { offset, bytes } => {
+        TransferMessage::Request { bytes: 0, .. } => format!("is still receiving {file}"),
+        TransferMessage::Request { offset, bytes } => {
             format!("asks for bytes {offset} to {} of {file}", offset + bytes)
         }
         TransferMessage::Part { offset, bytes } => {
@@ -232,12 +232,12 @@ fn sync_request(payload: &Bytes) -> Option<Said> {
 }
 
 fn comparison(payload: &Bytes) -> Option<Said> {
-    let Comparison { first, last, says, .. } = Comparison::decode(payload).ok()?;
-    let words = match says {
-        ComparisonMessage::Asks { applied } => {
+    let Comparison { first, last, body, .. } = Comparison::decode(payload).ok()?;
+    let words = match body {
+        ComparisonMessage::Request { applied } => {
             format!("requests the digest of messages {first}..{last}, as of {applied}")
         }
-        ComparisonMessage::Has { digest, applied } => {
+        ComparisonMessage::Response { digest, applied } => {
             let RangeDigest { messages, sum } = digest;
             format!("{messages} in {first}..{last} have the digest {sum:016x}, as of {applied}")
         }

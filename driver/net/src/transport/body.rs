@@ -222,7 +222,7 @@ impl<'a> BorrowedRequest<'a> {
                 header: values.share(header),
                 payload: values.share(payload),
             },
-            Self::Read { first, most, bytes } => Request::Read { first, most, bytes },
+            Self::Read { first, most, bytes } => Request::Read { first, max_messages: most, bytes },
             Self::Delete { sequence, no_erase } => Request::Delete { sequence, no_erase },
             Self::Purge { filter, before, keep } => {
                 Request::Purge { filter: values.share(filter), before, keep }
@@ -306,7 +306,7 @@ mod tests {
         let sent: Vec<_> = [
             Request::Publish { subject: bytes("a.b"), header: bytes("NATS"), payload: bytes("x") },
             Request::Publish { subject: bytes(""), header: bytes(""), payload: bytes("") },
-            Request::Read { first: sequence, most: 4096, bytes: ByteCount::MAX },
+            Request::Read { first: sequence, max_messages: 4096, bytes: ByteCount::MAX },
             Request::Delete { sequence, no_erase: true },
             Request::Purge { filter: bytes("a.>"), before: sequence, keep: u64::MAX },
             Request::Info,

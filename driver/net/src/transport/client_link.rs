@@ -220,7 +220,7 @@ mod tests {
         let link = Arc::new(ClientLink::new("c".into(), address, 1_000, Arc::new(bounds)));
         let (first, bytes) = (Sequence::new(1), ByteCount::new(1 << 20));
         let read = |id| {
-            let request = Request::Read { first, most: 10, bytes };
+            let request = Request::Read { first, max_messages: 10, bytes };
             Asked { id, stream: Bytes::from_static(b"S"), request }
         };
         let mut incoming = (0..5).map(read).collect::<Vec<_>>().into_iter();

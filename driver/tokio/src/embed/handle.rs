@@ -285,7 +285,7 @@ impl StreamHandle {
         max_messages: usize,
     ) -> Result<Vec<Message>, HandleError> {
         let first = Sequence::new(first);
-        self.messages(Request::Read { first, most: max_messages, bytes: ANY_BYTES }).await
+        self.messages(Request::Read { first, max_messages, bytes: ANY_BYTES }).await
     }
 
     /// Reads the newest message whose subject matches `filter`. It sees every message that was

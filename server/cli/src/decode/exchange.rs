@@ -386,17 +386,17 @@ fn snapshot_request(observed: &mut Observation, request: SnapshotRequest) {
 
 /// A jetwake leader sends a large snapshot in chunks, which the follower requests.
 fn snapshot_transfer(observed: &mut Observation, transfer: SnapshotTransfer) {
-    let SnapshotTransfer { sender, term, snapshot, says } = transfer;
+    let SnapshotTransfer { sender, term, snapshot, body } = transfer;
     observed.from = Some(sender.to_string());
     observed.term = Some(term.get());
-    observed.significant = matches!(says, TransferMessage::Offer { .. });
+    observed.significant = matches!(body, TransferMessage::Offer { .. });
     observed.routine = !observed.significant;
-    observed.what = match says {
+    observed.what = match body {
         TransferMessage::Offer { .. } => {
             format!("offers snapshot at index {}, {} bytes", snapshot.index, snapshot.length)
         }
-        TransferMessage::Ask { bytes: 0, .. } => "continues the snapshot transfer".into(),
-        TransferMessage::Ask { offset, bytes } => {
+        TransferMessage::Request { bytes: 0, .. } => "continues the snapshot transfer".into(),
+        TransferMessage::Request { offset, bytes } => {
             format!("requests {bytes} snapshot bytes at offset {offset}")
         }
         TransferMessage::Part { offset, bytes } => {
@@ -427,15 +427,15 @@ fn vote_response(observed: &mut Observation, bytes: &Bytes) -> Result<(), WireEr
 
 /// Scrubbing: jetwake replicas check that they hold the same messages.
 fn comparison(observed: &mut Observation, bytes: &Bytes) -> Result<(), WireError> {
-    let Comparison { sender, first, last, says } = Comparison::decode(bytes)?;
+    let Comparison { sender, first, last, body } = Comparison::decode(bytes)?;
     observed.from = Some(sender.to_string());
-    observed.routine = !matches!(says, ComparisonMessage::Differs { .. });
+    observed.routine = !matches!(body, ComparisonMessage::Differs { .. });
     observed.alarming = !observed.routine;
-    observed.what = match says {
-        ComparisonMessage::Asks { applied } => {
+    observed.what = match body {
+        ComparisonMessage::Request { applied } => {
             format!("requests a digest of messages {first} to {last} once {applied} is applied")
         }
-        ComparisonMessage::Has { digest, .. } => {
+        ComparisonMessage::Response { digest, .. } => {
             format!("has {} messages from {first} to {last}", digest.messages)
         }
         ComparisonMessage::Differs { of, .. } => {

@@ -89,11 +89,11 @@ pub(super) fn snapshot_transfer(message: &Message) -> Outcome {
         .with("snapshot_term", number(transfer.snapshot.term.get()))
         .with("snapshot_bytes", number(transfer.snapshot.length))
         .with("snapshot_seal", binary(&transfer.snapshot.seal));
-    Ok(match &transfer.says {
+    Ok(match &transfer.body {
         TransferMessage::Offer { part } => {
             decoded.with("says", "offers").with("part", number(*part))
         }
-        TransferMessage::Ask { offset, bytes } => decoded
+        TransferMessage::Request { offset, bytes } => decoded
             .with("says", "asks")
             .with("offset", number(*offset))
             .with("bytes", number(*bytes)),

@@ -236,16 +236,16 @@ pub(super) fn catchup_state(message: &Message) -> Outcome {
 
 pub(super) fn comparison(message: &Message) -> Outcome {
     let comparison = Comparison::decode(&message.bytes)?;
-    let Comparison { sender, first, last, says } = comparison;
+    let Comparison { sender, first, last, body } = comparison;
     let decoded = Decoded::new(comparison.to_bytes())
         .with("sender", peer(Some(sender)))
         .with("first_seq", sequence(first))
         .with("last_seq", sequence(last));
-    Ok(match says {
-        ComparisonMessage::Asks { applied } => {
+    Ok(match body {
+        ComparisonMessage::Request { applied } => {
             decoded.with("says", "asks").with("applied", number(applied.get()))
         }
-        ComparisonMessage::Has { digest, applied } => decoded
+        ComparisonMessage::Response { digest, applied } => decoded
             .with("says", "has")
             .with("applied", number(applied.get()))
             .with("msgs", number(digest.messages))

@@ -420,8 +420,8 @@ mod tests {
         let snapshot = SnapshotId { index, term, length: 10, seal: [0; 8] };
         let sender = PeerId::from_name("S1");
         let mut watch = Watch::default();
-        let mut observe = |says| {
-            let transfer = SnapshotTransfer { sender, term, snapshot, says }.to_bytes();
+        let mut observe = |body| {
+            let transfer = SnapshotTransfer { sender, term, snapshot, body }.to_bytes();
             watch
                 .observe(1, &message(INBOX, Some("$NRG.CP.abcdefgh"), transfer))
                 .map(|observed| observed.what)

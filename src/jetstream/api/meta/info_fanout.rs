@@ -18,7 +18,6 @@ use crate::cluster::assignments::{Assignments, StreamKey};
 use crate::cluster::info_request::{consumer_info_subject, info_subject};
 use crate::cluster::levels::add_version;
 use crate::ids::RequestId;
-use crate::internal::api_json::refusal;
 use crate::internal::sorted::SortedMap;
 use crate::limits::Limits;
 use crate::subject::Subject;
@@ -34,9 +33,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// One client's info or list request, and the responses collected for it.
-#[doc(alias = "fanout")]
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Gathering {
+pub(crate) struct Fanout {
     /// The client's request.
     pub request: RequestId,
     /// The client.
@@ -46,15 +44,12 @@ pub(crate) struct Gathering {
     /// The requested page of a list.
     pub page: Page,
     /// The streams or consumers already known to be missing or offline.
-    #[doc(alias = "missing")]
     pub untold: Untold,
     /// The responses so far.
-    #[doc(alias = "responses")]
     pub told: Told,
 }
 
 /// The info received so far for each stream or consumer, by name.
-#[doc(alias = "responses")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Told {
     /// Stream info.
@@ -91,7 +86,7 @@ impl Told {
     }
 }
 
-impl Gathering {
+impl Fanout {
     /// The info subjects of the streams or consumers that have not responded yet.
     pub(crate) fn subjects(&self) -> Vec<Subject> {
         let account = self.client.service_account();
@@ -198,27 +193,26 @@ fn known<T>(
 
 /// All scatter-gather requests in progress, by reply inbox.
 #[derive(Debug, Default)]
-pub(crate) struct Gatherings {
-    open: SortedMap<Subject, (Time, Gathering)>,
+pub(crate) struct Fanouts {
+    open: SortedMap<Subject, (Time, Fanout)>,
     /// The total number of streams and consumers that they cover.
     assets: usize,
     /// The time of the next retry and timeout check.
     next: Option<Time>,
 }
 
-impl Gatherings {
+impl Fanouts {
     /// Whether another request fits, if all together may cover at most `max_assets` streams and
     /// consumers. A request always fits if nothing else is pending.
-    #[doc(alias = "has_capacity")]
-    pub(crate) fn have_room(&self, gathering: &Gathering, max_assets: usize) -> bool {
-        self.assets == 0 || self.assets + gathering.told.len() <= max_assets
+    pub(crate) fn have_capacity(&self, fanout: &Fanout, max_assets: usize) -> bool {
+        self.assets == 0 || self.assets + fanout.told.len() <= max_assets
     }
 
     /// Starts tracking a request whose responses will arrive at `inbox`.
-    pub(crate) fn begin(&mut self, now: Time, inbox: Subject, gathering: Gathering) {
-        self.assets += gathering.told.len();
+    pub(crate) fn begin(&mut self, now: Time, inbox: Subject, fanout: Fanout) {
+        self.assets += fanout.told.len();
         self.next = self.next.or(Some(now + RETRY_INTERVAL));
-        self.open.insert(inbox, (now + RESPONSE_TIMEOUT, gathering));
+        self.open.insert(inbox, (now + RESPONSE_TIMEOUT, fanout));
     }
 
     /// Whether responses are expected at `inbox`.
@@ -236,9 +230,9 @@ impl Gatherings {
         payload: &Bytes,
         limits: &Limits,
     ) -> Result<bool, WireError> {
-        let Some((_, gathering)) = self.open.get_mut(inbox) else { return Ok(false) };
-        gathering.told.record(payload, limits)?;
-        Ok(gathering.is_complete())
+        let Some((_, fanout)) = self.open.get_mut(inbox) else { return Ok(false) };
+        fanout.told.record(payload, limits)?;
+        Ok(fanout.is_complete())
     }
 
     /// If a retry is due, returns the inboxes whose requests have timed out. The caller ends those
@@ -251,16 +245,16 @@ impl Gatherings {
     }
 
     /// Stops tracking the request at `inbox`, and returns it.
-    pub(crate) fn end(&mut self, inbox: &Subject) -> Option<Gathering> {
-        let (_, gathering) = self.open.remove(inbox)?;
-        self.assets -= gathering.told.len();
+    pub(crate) fn end(&mut self, inbox: &Subject) -> Option<Fanout> {
+        let (_, fanout) = self.open.remove(inbox)?;
+        self.assets -= fanout.told.len();
         self.next = self.next.filter(|_| !self.open.is_empty());
-        Some(gathering)
+        Some(fanout)
     }
 
     /// The requests in progress.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Subject, &Gathering)> {
-        self.open.iter().map(|(inbox, (_, gathering))| (inbox, gathering))
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Subject, &Fanout)> {
+        self.open.iter().map(|(inbox, (_, fanout))| (inbox, fanout))
     }
 
     /// The time of the next retry and timeout check.
@@ -274,8 +268,8 @@ mod tests {
     use super::*;
     use crate::wire::StreamConfig;
 
-    fn asked_for(names: &[&str]) -> Gathering {
-        Gathering {
+    fn asked_for(names: &[&str]) -> Fanout {
+        Fanout {
             request: RequestId::new(1),
             client: ClientInfo { account: "A".into(), ..ClientInfo::default() },
             kind: ResponseType::StreamList,
@@ -295,9 +289,9 @@ mod tests {
     fn those_who_told_nothing_are_asked_again_until_their_time_is_over() {
         let (begun, limits) = (Time::from_nanos(7), Limits::default());
         let inbox = Subject::from_static("here");
-        let mut gatherings = Gatherings::default();
-        gatherings.begin(begun, inbox.clone(), asked_for(&["S", "T"]));
-        let mut hear = |payload| gatherings.hear(&inbox, &payload, &limits);
+        let mut fanouts = Fanouts::default();
+        fanouts.begin(begun, inbox.clone(), asked_for(&["S", "T"]));
+        let mut hear = |payload| fanouts.hear(&inbox, &payload, &limits);
         assert!(!hear(info("S", 1)).expect("it is one"));
         // The second answer, and one to another question, say nothing.
         assert!(!hear(info("S", 2)).expect("it is one"));
@@ -305,28 +299,29 @@ mod tests {
         assert!(hear(Bytes::from_static(b"{")).is_err());
         for half in 1..8 {
             let now = begun + RETRY_INTERVAL * half;
-            assert_eq!(gatherings.deadline(), Some(now));
-            assert_eq!(gatherings.overdue(now), Some(Vec::new()));
-            assert_eq!(gatherings.overdue(now), None);
-            let asked: Vec<_> = gatherings.iter().flat_map(|(_, one)| one.subjects()).collect();
+            assert_eq!(fanouts.deadline(), Some(now));
+            assert_eq!(fanouts.overdue(now), Some(Vec::new()));
+            assert_eq!(fanouts.overdue(now), None);
+            let asked: Vec<_> = fanouts.iter().flat_map(|(_, one)| one.subjects()).collect();
             assert_eq!(asked, [info_subject("A", "T")]);
         }
-        assert_eq!(gatherings.overdue(begun + RESPONSE_TIMEOUT), Some(alloc::vec![inbox.clone()]));
-        let answer = gatherings.end(&inbox).expect("it is open").answer(&Assignments::default());
-        let answer: serde_json::Value = serde_json::from_slice(&answer).expect("it is JSON");
+        assert_eq!(fanouts.overdue(begun + RESPONSE_TIMEOUT), Some(alloc::vec![inbox.clone()]));
+        let answer = fanouts.end(&inbox).expect("it is open").answer(&Assignments::default());
+        let answer: serde_json::Value =
+            serde_json::from_slice(&answer.expect("a list")).expect("it is JSON");
         assert_eq!(answer["streams"][0]["state"]["messages"], 1);
         assert!(answer["missing"].is_null(), "nobody has it assigned any more");
-        assert_eq!(gatherings.deadline(), None);
+        assert_eq!(fanouts.deadline(), None);
     }
 
     #[test]
     fn clients_together_wait_for_so_many_streams_and_no_more() {
-        let mut gatherings = Gatherings::default();
+        let mut fanouts = Fanouts::default();
         let inbox = Subject::from_static("here");
-        gatherings.begin(Time::ZERO, inbox.clone(), asked_for(&["S", "T"]));
-        assert!(gatherings.have_room(&asked_for(&["S"]), 3));
-        assert!(!gatherings.have_room(&asked_for(&["S", "T"]), 3));
-        gatherings.end(&inbox);
-        assert!(gatherings.have_room(&asked_for(&["S", "T"]), 3));
+        fanouts.begin(Time::ZERO, inbox.clone(), asked_for(&["S", "T"]));
+        assert!(fanouts.have_capacity(&asked_for(&["S"]), 3));
+        assert!(!fanouts.have_capacity(&asked_for(&["S", "T"]), 3));
+        fanouts.end(&inbox);
+        assert!(fanouts.have_capacity(&asked_for(&["S", "T"]), 3));
     }
 }

@@ -47,7 +47,7 @@ impl MetaApi {
         };
         let (is_meta, limits) = (Some(group) == host.groups.meta, &host.groups.config.limits);
         let request = match ApiRequest::parse(&subject, &payload, limits) {
-            Ok(request) if is_meta || request.is_question() => request,
+            Ok(request) if is_meta || request.is_read_only() => request,
             Err(refused) if is_meta => {
                 let json = refused.to_bytes();
                 return host.groups.out.answer(id, Response::failure(refused.error, json));
@@ -55,7 +55,7 @@ impl MetaApi {
             _ => return host.groups.out.answer(id, Response::error(ApiError::BAD_REQUEST)),
         };
         let kind = request.response_type();
-        let begun = read_client(&client, limits).and_then(|client| match request.is_question() {
+        let begun = read_client(&client, limits).and_then(|client| match request.is_read_only() {
             _ if !is_meta => Err(ApiError::BAD_REQUEST),
             true => self.queries.begin(host, id, client.unwrap_or_default(), request),
             false => {

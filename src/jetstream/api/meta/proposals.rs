@@ -259,7 +259,7 @@ pub(super) fn decide(
     let servers = group.servers(context.now, context.timers);
     let members: Vec<_> = group.member.raft.members().iter().collect();
     let StateMachine::Meta(meta) = &group.machine else { return Err(ApiError::BAD_REQUEST) };
-    if meta.wishes_in_flight() >= context.limits.meta_requests {
+    if meta.requests_in_flight() >= context.limits.meta_requests {
         return Err(ApiError::INSUFFICIENT_RESOURCES);
     }
     let input = Asked {
@@ -290,7 +290,7 @@ pub(super) fn decide(
         // client.
         let json = ByteCount::new(context.limits.json.get() / 16 * 15);
         check_readable(&entry, &Limits { json, ..context.limits.clone() })?;
-        if !meta.has_room_for(&decided, context.limits) {
+        if !meta.has_capacity_for(&decided, context.limits) {
             return Err(ApiError::INSUFFICIENT_RESOURCES);
         }
     }

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::info_fanout::{Gathering, Gatherings, Told};
+use super::info_fanout::{Fanout, Fanouts, Told};
 use super::responses::{assigned_consumer, assigned_stream};
 use crate::cluster::assignments::{Assigned, AssignedConsumer, StreamKey};
 use crate::cluster::info::offline_cluster_info;
@@ -54,12 +54,12 @@ struct Query<'a> {
 /// The result of a query: a response, or a fan-out to the replicas.
 enum Outcome {
     Answer(Bytes),
-    FanOut(Box<Gathering>),
+    FanOut(Box<Fanout>),
 }
 
 /// The queries that wait for replicas.
 #[derive(Debug, Default)]
-pub(super) struct Queries(Gatherings);
+pub(super) struct Queries(Fanouts);
 
 impl Queries {
     /// Responds to a read-only request, or asks the replicas that it concerns.
@@ -76,7 +76,9 @@ impl Queries {
         match outcome {
             Outcome::Answer(answer) => out.answer(id, Response::done(answer)),
             Outcome::FanOut(fanout) if fanout.is_complete() => answer_fanout(host, *fanout),
-            Outcome::FanOut(fanout) if self.0.have_room(&fanout, config.limits.meta_requests) => {
+            Outcome::FanOut(fanout)
+                if self.0.have_capacity(&fanout, config.limits.meta_requests) =>
+            {
                 let inbox = info_reply_subject(random);
                 out.subscribe(owner, inbox.clone());
                 send_info_requests(out, &inbox, &fanout);
@@ -155,7 +157,7 @@ fn answer_to(
     }
 }
 
-fn answer_fanout(host: &mut MetaHost, mut fanout: Gathering) {
+fn answer_fanout(host: &mut MetaHost, mut fanout: Fanout) {
     let Some(meta) = host.meta() else { return };
     if let Told::Streams(responses) = &fanout.told {
         // A configured stream has no assignment, and would pass for deleted.
@@ -170,7 +172,7 @@ fn answer_fanout(host: &mut MetaHost, mut fanout: Gathering) {
 }
 
 /// Sends an info request for each item that has no response yet.
-fn send_info_requests(out: &mut Outbox, inbox: &Subject, fanout: &Gathering) {
+fn send_info_requests(out: &mut Outbox, inbox: &Subject, fanout: &Fanout) {
     for subject in fanout.subjects() {
         out.publish_across(subject, Some(inbox.clone()), Bytes::new());
     }
@@ -227,9 +229,9 @@ impl<'a> Query<'a> {
         }
     }
 
-    fn fan_out(&self, page: Page, untold: Untold, told: Told) -> Gathering {
+    fn fan_out(&self, page: Page, untold: Untold, told: Told) -> Fanout {
         let (request, client, kind) = (self.request, self.client.clone(), self.kind);
-        Gathering { request, client, kind, page, untold, told }
+        Fanout { request, client, kind, page, untold, told }
     }
 
     /// The cluster info of a group whose servers are all offline; `None` for any other group.
@@ -238,7 +240,7 @@ impl<'a> Query<'a> {
         lost.then(|| offline_cluster_info(self.cluster, group, &self.servers))
     }
 
-    fn one_stream(&self, name: &str) -> Result<Gathering, ApiError> {
+    fn one_stream(&self, name: &str) -> Result<Fanout, ApiError> {
         let stream = self.stream(&self.key(name))?;
         if let Some(why) = stream.offline() {
             return Err(ApiError::STREAM_OFFLINE_REASON.with(&[("err", &why)]));
@@ -250,7 +252,7 @@ impl<'a> Query<'a> {
         Ok(self.fan_out(Page::default(), Untold::default(), told))
     }
 
-    fn list_streams(&self, part: &Part) -> Gathering {
+    fn list_streams(&self, part: &Part) -> Fanout {
         let (mut told, mut untold) = (SortedMap::new(), Untold::default());
         let (page, named) = page(self.streams(part), part, MAX_LIST_ITEMS);
         for (name, stream) in named {
@@ -270,7 +272,7 @@ impl<'a> Query<'a> {
         self.fan_out(page, untold, Told::Streams(told))
     }
 
-    fn one_consumer(&self, stream: String, name: String) -> Result<Gathering, ApiError> {
+    fn one_consumer(&self, stream: String, name: String) -> Result<Fanout, ApiError> {
         let assigned = self.stream(&self.key(&stream))?;
         let consumer = assigned.consumer(&name).ok_or(ApiError::CONSUMER_NOT_FOUND)?;
         if let Some(why) = consumer.offline() {
@@ -284,7 +286,7 @@ impl<'a> Query<'a> {
         Ok(self.fan_out(Page::default(), Untold::default(), told))
     }
 
-    fn list_consumers(&self, stream: String, part: &Part) -> Result<Gathering, ApiError> {
+    fn list_consumers(&self, stream: String, part: &Part) -> Result<Fanout, ApiError> {
         let stream_offline = self.stream(&self.key(&stream)).ok().and_then(Assigned::offline);
         let (mut told, mut untold) = (SortedMap::new(), Untold::default());
         let consumers = match self.consumers(&stream) {

@@ -30,11 +30,11 @@ pub(super) fn to_change(
     if let Some(why) = stream.offline() {
         return Err(ApiError::STREAM_OFFLINE_REASON.with(&[("err", &why)]));
     }
-    let gathered = GoTime::from_time(now);
+    let timestamp = GoTime::from_time(now);
     let cluster = |group| assigned_cluster_info(group, |peer| meta.server_name(peer));
     let Some(consumer) = &waiting.consumer else {
         let cluster = cluster(&stream.assignment.group);
-        let mut info = assigned_stream(&stream.assignment, cluster, gathered);
+        let mut info = assigned_stream(&stream.assignment, cluster, timestamp);
         add_version(&mut info.config.metadata);
         let mut response = StreamInfoResponse::info(kind, info);
         response.did_create = kind == ResponseType::StreamCreate && waiting.new;
@@ -43,10 +43,10 @@ pub(super) fn to_change(
     let consumer = stream.consumer(consumer).ok_or(ApiError::CONSUMER_NOT_FOUND)?;
     if kind == ResponseType::ConsumerPause {
         let until = consumer.assignment.config.pause_until.unwrap_or_default();
-        return Ok(ConsumerPauseResponse::until(until, gathered).to_bytes());
+        return Ok(ConsumerPauseResponse::until(until, timestamp).to_bytes());
     }
     let cluster = cluster(&consumer.assignment.group);
-    let mut info = assigned_consumer(&consumer.assignment, cluster, gathered);
+    let mut info = assigned_consumer(&consumer.assignment, cluster, timestamp);
     if let Some(config) = &mut info.config {
         add_version(&mut config.metadata);
     }
@@ -57,13 +57,13 @@ pub(super) fn to_change(
 pub(super) fn assigned_stream(
     stream: &StreamAssignment,
     cluster: ClusterInfo,
-    gathered: GoTime,
+    timestamp: GoTime,
 ) -> StreamInfo {
     StreamInfo {
         config: stream.config.clone(),
         created: stream.created,
         cluster: Some(cluster),
-        gathered,
+        timestamp,
         ..StreamInfo::default()
     }
 }
@@ -72,7 +72,7 @@ pub(super) fn assigned_stream(
 pub(super) fn assigned_consumer(
     consumer: &ConsumerAssignment,
     cluster: ClusterInfo,
-    gathered: GoTime,
+    timestamp: GoTime,
 ) -> ConsumerInfo {
     ConsumerInfo {
         stream: consumer.stream.clone(),
@@ -80,7 +80,7 @@ pub(super) fn assigned_consumer(
         created: consumer.created,
         config: Some(consumer.config.clone()),
         cluster: Some(cluster),
-        gathered,
+        timestamp,
         ..ConsumerInfo::default()
     }
 }

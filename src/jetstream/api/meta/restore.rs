@@ -51,7 +51,7 @@ fn propose_as_leader(
     };
     let meta = group.meta().filter(|meta| meta.may_remap()).ok_or(ApiError::CLUSTER_NOT_AVAIL)?;
     let Some(decided) = decide(meta, change, asked, context.random)? else { return Ok(()) };
-    if !meta.has_room_for(&decided, context.limits) {
+    if !meta.has_capacity_for(&decided, context.limits) {
         let why = "the meta group has no room for another assignment";
         return Err(ApiError::STREAM_GENERAL.with(&[("err", &why)]));
     }

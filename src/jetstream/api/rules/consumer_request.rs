@@ -62,11 +62,9 @@ pub struct Grounds<'a> {
     /// The servers.
     pub servers: &'a Servers,
     /// The limits of the server and the account.
-    #[doc(alias = "limits")]
     pub bounds: ConsumerBounds,
     /// Maximum replicated assets per server; zero means unlimited.
-    #[doc(alias("max_replicated_assets", "max_ha_assets"))]
-    pub most_replicated_assets: u64,
+    pub max_ha_assets: u64,
     /// The leader of the consumer if it exists, and otherwise of its stream; `None` if unknown.
     pub leader: Option<PeerId>,
     /// Whether a client is subscribed to the existing consumer's deliver subject.
@@ -233,7 +231,7 @@ fn check_assets(group: &RaftGroup, grounds: Grounds<'_>) -> Result<(), ApiError>
     if rooms.any(|room| !room.takes_consumers) {
         return Err(super::quotas::over_budget());
     }
-    let max = grounds.most_replicated_assets;
+    let max = grounds.max_ha_assets;
     let full = |peer: &PeerId| {
         let resources = grounds.servers.get(peer).and_then(|server| server.resources);
         resources.is_some_and(|resources| resources.replicated_assets > max)

@@ -57,8 +57,7 @@ pub(crate) struct Grounds<'a> {
     /// The prefix of a tag in which all replicas must differ; empty disables the rule.
     pub unique_tag: &'a str,
     /// Maximum replicated assets per server; zero means unlimited.
-    #[doc(alias("max_replicated_assets", "max_ha_assets"))]
-    pub most_replicated_assets: u64,
+    pub max_ha_assets: u64,
     /// The current time.
     pub now: GoTime,
 }
@@ -70,7 +69,7 @@ impl<'a> Grounds<'a> {
             servers: self.servers,
             assignments: self.foresight.assignments,
             unique_tag: self.unique_tag,
-            most_replicated_assets: self.most_replicated_assets,
+            max_ha_assets: self.max_ha_assets,
         }
     }
 }

@@ -294,7 +294,7 @@ impl Cluster {
         let mut first = Some(Sequence::new(1));
         while let Some(from) = first {
             let request =
-                Request::Read { first: from, most: 1_000, bytes: ByteCount::new(1 << 20) };
+                Request::Read { first: from, max_messages: 1_000, bytes: ByteCount::new(1 << 20) };
             let answer = self.call(machine, group, request, Duration::from_secs(10));
             let Some(Answer::Messages { messages, next }) = answer else {
                 return Err(format!("{machine} answers a read from {from} with {answer:?}"));

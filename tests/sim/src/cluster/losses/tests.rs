@@ -107,7 +107,7 @@ fn a_new_member_gets_no_message_that_the_only_replica_has_given_up() {
         std::mem::replace(&mut cluster.disk_mut(only).conditions.sync, second / 2..second);
     let store = cluster.disk(only).store(group).unwrap();
     let first = *store.messages().keys().find(|it| store.is_lost(**it)).unwrap();
-    let read = Request::Read { first, most: 9, bytes: ByteCount::new(1 << 20) };
+    let read = Request::Read { first, max_messages: 9, bytes: ByteCount::new(1 << 20) };
     cluster.call(only, group, read, second).unwrap();
     cluster.restart(other);
     cluster.change_members(group, Change::Add(other));
