@@ -9,7 +9,11 @@ pub use crate::internal::random::Random;
 pub use crate::internal::usage::Stored;
 pub use crate::jetstream::api::rules::{consumer_check, consumer_request};
 pub use crate::jetstream::refusal_without_jetstream;
+pub use crate::machine::placed::ACCOUNT as GROUPS_ACCOUNT;
 pub use crate::raft::Change as MemberChange;
+
+/// The bytes that the ledger counts for each allocation, besides its size.
+pub const PER_ALLOCATION: u64 = crate::ledger::PER_ALLOCATION;
 
 /// The addresses of a node's peers.
 pub mod addresses {
@@ -58,4 +62,32 @@ pub mod stream {
         UNCLAIMED_THROUGH, check_config, decode_snapshot, header_field, ids_in_snapshot,
         sync_subject,
     };
+}
+
+/// The subjects that a node draws at random.
+pub mod inboxes {
+    pub use crate::subject::inboxes::*;
+}
+
+/// What a node and its own listener agree on.
+pub mod listener {
+    pub use crate::subject::listener::*;
+}
+
+/// The parts of a disk in memory.
+pub mod memory {
+    pub use crate::memory::buffered::{Buffered, Contents};
+    pub use crate::memory::opening::opened;
+}
+
+/// The files of nats-server's store.
+pub mod file_store {
+    pub use crate::wire::file_store::*;
+}
+
+/// Formats that only jetwake has.
+pub mod wire {
+    pub use crate::wire::ext::record_request::RecordRequest;
+    pub use crate::wire::ext::summary::describe_summary;
+    pub use crate::wire::ext::{control, resend};
 }

@@ -23,8 +23,7 @@ use core::ops::{Add, Index, IndexMut, Sub};
 use serde::{Deserialize, Serialize};
 
 /// The bytes that the allocator adds to an allocation, on average.
-#[doc(hidden)]
-pub const PER_ALLOCATION: u64 = 16;
+pub(crate) const PER_ALLOCATION: u64 = 16;
 /// A count matters once it has moved by one part in this many of the budget.
 const STEPS: u64 = 512;
 /// Each part of the data may always hold one part in this many of the budget, and at least [`MIN_FLOOR`].
@@ -369,8 +368,7 @@ impl Ledger {
 
 /// The bytes of a `BTreeMap` with this many entries of a type, or of such a set. Its nodes are a little
 /// more than half full.
-#[doc(hidden)]
-pub const fn tree_bytes<Entry>(entries: usize) -> u64 {
+pub(crate) const fn tree_bytes<Entry>(entries: usize) -> u64 {
     entries as u64 * (size_of::<Entry>() as u64 * 15 / 8 + 6)
 }
 

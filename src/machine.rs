@@ -8,7 +8,7 @@ mod adapter;
 mod codec;
 mod directory;
 mod durable;
-mod placed;
+pub(crate) mod placed;
 mod session_table;
 mod sessions;
 mod snapshot;
@@ -26,7 +26,8 @@ pub use adapter::{Adapter, Reply};
 pub use codec::OutputCodec;
 pub use directory::Directory;
 pub use durable::{DurableMachine, ExportedParts, MachineError};
-pub use placed::{ACCOUNT, PlacedGroup, check_name, kind_tag};
+pub(crate) use placed::ACCOUNT;
+pub use placed::{PlacedGroup, check_name, kind_tag};
 pub use session_table::{SessionId, SessionOutput, SessionTable};
 pub use sessions::Sessions;
 

@@ -26,8 +26,9 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
-mod buffered;
+pub(crate) mod buffered;
 mod log;
+pub(crate) mod opening;
 mod store;
 
 use alloc::collections::VecDeque;
@@ -40,13 +41,13 @@ use bytes::Bytes;
 use crate::command::{Command, LogChange, PageOperation, StoreChange};
 use crate::config::Config;
 use crate::declared_restore::DeclaredRestore;
-use crate::event::{Damage, Event, Failure, Opened, RecoveryStatus, SnapshotFound, StoreMark};
+use crate::event::{Damage, Event, Failure, Opened, RecoveryStatus, StoreMark};
 use crate::ids::{GroupId, GroupName, LoadId, StoreId, WriteId};
 use crate::internal::sorted::SortedMap;
 
-#[doc(hidden)]
-pub use buffered::{Buffered, Contents};
+use buffered::Buffered;
 pub use log::{Log, Snapshot};
+use opening::opened;
 pub use store::Store;
 
 /// The disk of one node, in memory. It outlives the node, so that a new node can restart from it.
@@ -360,22 +361,6 @@ impl MemoryDisk {
                 data.log.sync(1);
             }
         }
-    }
-}
-
-/// Describes a log and a store as a node finds them when it starts.
-#[doc(hidden)]
-pub fn opened(log: &Log, store: &Store) -> Opened {
-    Opened {
-        vote: log.vote,
-        snapshot: log.snapshot.as_ref().map(|snapshot| SnapshotFound::Whole(snapshot.file.clone())),
-        log: log.range(),
-        store: store.mark,
-        only_adds: store.only_adds.clone(),
-        configured: store.configured.clone(),
-        schedules: store.schedules.clone(),
-        standing: log.recovery.clone().unwrap_or(RecoveryStatus::Unknown),
-        damage: Vec::new(),
     }
 }
 

@@ -14,11 +14,8 @@
 
 pub(crate) mod addresses;
 mod contract;
-#[doc(hidden)]
 pub(crate) mod formation;
-#[doc(hidden)]
 pub(crate) mod health;
-#[doc(hidden)]
 pub(crate) mod names;
 mod queries;
 pub(crate) mod requests;

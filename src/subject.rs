@@ -12,7 +12,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{GroupName, PeerId};
-use crate::internal::random::Random;
+
+pub(crate) mod inboxes;
+pub(crate) mod listener;
 
 /// A subject, as bytes. Cloning does not allocate.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -366,12 +368,6 @@ pub fn remove_peer(group: &GroupName) -> Subject {
     join(REMOVE_PEER, group.as_str().as_bytes())
 }
 
-/// A new inbox for responses to append entries and vote requests.
-#[doc(hidden)]
-pub fn raft_reply(random: &mut Random) -> Subject {
-    join(RAFT_REPLY, &random.inbox_token())
-}
-
 /// The subject below the inbox `replies` on which followers confirm one round of linearizable reads,
 /// or the wildcard for all rounds.
 pub(crate) fn round_reply(replies: &Subject, round: Option<u64>) -> Subject {
@@ -385,21 +381,6 @@ pub(crate) fn round_reply(replies: &Subject, round: Option<u64>) -> Subject {
 pub(crate) fn round_of(replies: &Subject, subject: &Subject) -> Option<u64> {
     let round = subject.0.strip_prefix(&replies.0[..])?.strip_prefix(b".")?;
     count(core::str::from_utf8(round).ok()?)
-}
-
-/// A new inbox for a catchup of a group's log.
-#[doc(hidden)]
-pub fn raft_catchup(random: &mut Random) -> Subject {
-    join(RAFT_CATCHUP, &random.inbox_token())
-}
-
-/// A new inbox for a log catchup that may start with a snapshot in parts. nats-server treats it
-/// like any other inbox.
-#[doc(hidden)]
-pub fn raft_catchup_in_parts(random: &mut Random) -> Subject {
-    let mut last = random.inbox_token().to_vec();
-    last.extend_from_slice(IN_PARTS.as_bytes());
-    join(RAFT_CATCHUP, &last)
 }
 
 /// Whether the follower with this catchup inbox accepts snapshots in parts.
@@ -434,47 +415,10 @@ pub fn is_catchup_progress(subject: &Subject) -> bool {
     subject.as_bytes().starts_with(CATCHUP_PROGRESS.as_bytes())
 }
 
-/// Joins `prefix`, a dot and eight random base-62 digits. Upstream: `syncSubject`.
-#[doc(hidden)]
-pub fn sync_subject(prefix: &str, random: &mut Random) -> Subject {
-    join(&format!("{prefix}."), &random.inbox_token())
-}
-
-/// A new subject for a stream's catchup requests.
-#[doc(hidden)]
-pub fn sync_subject_for_stream(random: &mut Random) -> Subject {
-    sync_subject(SYNC.trim_end_matches('.'), random)
-}
-
 /// The subject for consistency checks of the stream whose catchup subject is `sync`.
 pub fn comparison(sync: &Subject) -> Subject {
     let token = sync.as_bytes().strip_prefix(SYNC.as_bytes()).unwrap_or_default();
     join(COMPARISON, token)
-}
-
-/// A new inbox for a stream's catchup.
-#[doc(hidden)]
-pub fn sync_reply_subject(random: &mut Random) -> Subject {
-    sync_reply(random.inbox_token())
-}
-
-/// A new inbox for responses to stream info requests.
-#[doc(hidden)]
-pub fn info_reply_subject(random: &mut Random) -> Subject {
-    join(SYNC_REPLY, &random.inbox_token())
-}
-
-/// A new inbox at which a mirror or source in `account` receives API responses about its consumer
-/// on the origin `stream` in `domain`. Upstream: `infoReplySubject`.
-#[doc(hidden)]
-pub fn api_reply(
-    domain: Option<&str>,
-    account: &str,
-    (stream, consumer): (&str, &str),
-    random: &mut Random,
-) -> Subject {
-    let (domain, account) = (domain.unwrap_or("_"), PeerId::from_name(account));
-    sync_subject(&format!("{SYNC_REPLY}{domain}.{account}.{stream}.{consumer}"), random)
 }
 
 /// The subject for info requests to a stream's members.
@@ -597,39 +541,4 @@ pub fn collide(one: &[u8], other: &[u8]) -> bool {
             _ => return false,
         }
     }
-}
-
-/// Whether a JetStream request concerns servers or whole accounts.
-#[doc(hidden)]
-pub fn needs_operator(subject: &[u8]) -> bool {
-    let kinds: [&[u8]; 3] = [b"SERVER.", b"META.", b"ACCOUNT."];
-    subject
-        .strip_prefix(b"$JS.API.")
-        .is_some_and(|it| kinds.iter().any(|kind| it.starts_with(kind)))
-}
-
-/// The beginning of the subjects on which a node's own listener takes its messages.
-#[doc(hidden)]
-pub const TICKET: &[u8] = b"_SYS_.";
-
-/// The header field with which a node's own listener marks the gets of a connection that has published.
-#[doc(hidden)]
-pub const AFTER_PUBLISHES: &str = "Jetwake-After-Publishes";
-
-/// The header field with the number by which a node's own listener can
-/// [revoke](crate::event::ClientEvent::RevokePulls) a pull.
-#[doc(hidden)]
-pub const PULLER: &str = "Jetwake-Puller";
-
-/// Splits the reply subject that a consumer's delivery has between servers into the ack subject and the stored
-/// subject. The names in the first eight tokens may contain `@` too.
-#[doc(hidden)]
-pub fn split_delivery(reply: &[u8]) -> Option<(&[u8], &[u8])> {
-    if !reply.starts_with(b"$JS.ACK.") {
-        return None;
-    }
-    let tail = reply.splitn(9, |byte| *byte == b'.').nth(8)?;
-    let at = reply.len() - tail.len() + tail.iter().position(|byte| *byte == b'@')?;
-    let (ack, stored) = (reply.get(..at)?, reply.get(at + 1..)?);
-    (!stored.is_empty()).then_some((ack, stored))
 }

@@ -5,12 +5,12 @@ use std::path::Path;
 
 use bytes::Bytes;
 use jetwake::ids::{ByteCount, GroupName, Index, PeerId, Sequence, Term};
-use jetwake::time::Time;
-use jetwake::wire::RecordRequest;
-use jetwake::wire::control::{
+use jetwake::internals::wire::RecordRequest;
+use jetwake::internals::wire::control::{
     Batch, Channel, ClientMessage, Control, Exchange, LineMark, Message, MetaRead, Notice, Pulse,
     Request, Resources, Server, SleepChange, Ticket, Transfer, Usage,
 };
+use jetwake::time::Time;
 
 fn corpus(name: &str) -> Bytes {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(name);
@@ -169,7 +169,7 @@ fn a_record_request_keeps_its_bytes() {
 
 #[test]
 fn the_messages_about_lost_parts_keep_their_bytes() {
-    use jetwake::wire::resend::{Delivery, Echo, Poll, Resend, Span};
+    use jetwake::internals::wire::resend::{Delivery, Echo, Poll, Resend, Span};
     let poll = Poll { sent: 7, time: 8 };
     let delivery = Delivery { poll, received: 9, at: 10, polled_at: 11 };
     let (echo, missing) = (Echo { time: 1, asked: 2 }, vec![Span { first: 3, last: 4 }]);

@@ -203,7 +203,6 @@ impl Assignments {
     }
 
     /// Assigns a stream. An existing stream of the same name keeps its consumers.
-    #[doc(hidden)]
     pub fn assign_stream(&mut self, assignment: StreamAssignment) -> Change {
         let key = StreamKey::of_stream(&assignment);
         let before = self.streams.remove(&key).map(Arc::unwrap_or_clone);
@@ -212,7 +211,6 @@ impl Assignments {
     }
 
     /// Updates a stream; returns `None` if it does not exist.
-    #[doc(hidden)]
     pub fn update_stream(&mut self, assignment: StreamAssignment) -> Option<Change> {
         let key = StreamKey::of_stream(&assignment);
         let before = self.streams.remove(&key)?;
@@ -231,7 +229,6 @@ impl Assignments {
     }
 
     /// Marks a stream offline on this server. An earlier reason takes precedence.
-    #[doc(hidden)]
     pub fn stop_stream(&mut self, key: &StreamKey, why: String) {
         if let Some(stream) = self.streams.get_mut(key).map(Arc::make_mut) {
             self.index.remove(key, stream);
@@ -241,7 +238,6 @@ impl Assignments {
     }
 
     /// Removes a stream with its consumers, whether it is supported or not.
-    #[doc(hidden)]
     pub fn remove_stream(&mut self, key: &StreamKey) -> Option<Change> {
         let stream = self.streams.remove(key)?;
         self.index.remove(key, &stream);
@@ -255,7 +251,6 @@ impl Assignments {
     }
 
     /// Assigns or updates a consumer; returns `None` if its stream is not assigned.
-    #[doc(hidden)]
     pub fn assign_consumer(&mut self, assignment: ConsumerAssignment) -> Option<Change> {
         let key = StreamKey::of_consumer(&assignment);
         let stream = Arc::make_mut(self.streams.get_mut(&key)?);
@@ -285,7 +280,6 @@ impl Assignments {
 
     /// Removes a consumer if its group name matches. A consumer recreated under the same name has a
     /// different group, and stays.
-    #[doc(hidden)]
     pub fn remove_consumer(&mut self, removal: &ConsumerAssignment) -> Option<Change> {
         let key = StreamKey::of_consumer(removal);
         let stream = Arc::make_mut(self.streams.get_mut(&key)?);
@@ -301,7 +295,6 @@ impl Assignments {
 
     /// Completes the resize of a stream's group by dropping the outgoing peers. Does nothing if
     /// another resize has been requested since.
-    #[doc(hidden)]
     pub fn resize_stream(&mut self, resized: &StreamAssignment) -> Option<Change> {
         let key = StreamKey::of_stream(resized);
         let existing = Arc::make_mut(self.streams.get_mut(&key)?);
@@ -318,7 +311,6 @@ impl Assignments {
 
     /// Completes the resize of a consumer's group by dropping the outgoing peers. Does nothing if
     /// another resize has been requested since.
-    #[doc(hidden)]
     pub fn resize_consumer(&mut self, resized: &ConsumerAssignment) -> Option<Change> {
         let key = StreamKey::of_consumer(resized);
         let stream = Arc::make_mut(self.streams.get_mut(&key)?);
@@ -374,7 +366,6 @@ impl Assignments {
 
     /// Installs a snapshot and returns the resulting changes: removed streams first, then each
     /// stream of the snapshot followed by its consumers.
-    #[doc(hidden)]
     pub fn install(&mut self, snapshot: MetaSnapshot) -> Vec<Change> {
         let mut changes = Vec::new();
         let next = keyed(snapshot);

@@ -210,7 +210,7 @@ impl ClientLink {
     pub(crate) fn may_be_captured(&self, inbox: &[u8]) -> bool {
         self.leaf
             && (self.captures_inboxes || !inbox.starts_with(INBOX.as_bytes()))
-            && !inbox.starts_with(crate::subject::TICKET)
+            && !inbox.starts_with(crate::subject::listener::TICKET)
             && !self.looped_subjects.contains(inbox)
     }
 

@@ -158,7 +158,6 @@ impl<T> FilterTree<T> {
     }
 
     /// Like [`insert`](Self::insert), and adds the memory that the tree takes for it to `bytes`.
-    #[doc(hidden)]
     pub fn insert_counted(&mut self, filter: &[u8], value: T, bytes: &mut u64) -> Option<T> {
         let node = tokens(filter).fold(self, |node, token| {
             node.has_wildcard |= matches!(token, b"*" | b">");
@@ -178,7 +177,6 @@ impl<T> FilterTree<T> {
     }
 
     /// Like [`remove`](Self::remove), and subtracts the memory that this frees from `bytes`.
-    #[doc(hidden)]
     pub fn remove_counted(&mut self, filter: &[u8], bytes: &mut u64) -> Option<T> {
         self.remove_path(&tokens(filter).collect::<Vec<_>>(), bytes)
     }

@@ -8,7 +8,6 @@ use crate::event::GroupPlacement;
 use crate::ids::{GroupId, GroupName};
 
 /// The account that holds the assignments of plain groups.
-#[doc(hidden)]
 pub const ACCOUNT: &str = "$GROUPS";
 
 /// A plain group that was created with [`Routed::Manage`](crate::event::Routed::Manage).

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::Contents;
+use super::buffered::Contents;
 use crate::command::{LogChange, SnapshotFile};
 use crate::event::{RecoveryStatus, TermAndVote};
 use crate::ids::{ByteCount, Index, Term};

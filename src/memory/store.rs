@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::Contents;
+use super::buffered::Contents;
 use crate::command::{Exchange, Place, RepairRange, StoreChange};
 use crate::event::{StoreMark, StoredMessage};
 use crate::ids::{ByteCount, Sequence};

@@ -59,6 +59,7 @@ pub const FOUND_NATS_SERVER: &str = "found a nats-server, which forms no cluster
 /// An address from the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
+    /// The host and port.
     pub address: String,
     /// The server's presumed name, until it responds.
     pub name: Option<String>,
@@ -68,16 +69,19 @@ pub struct Route {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Card {
+    /// The server's name.
     pub name: String,
     /// A random number for each start.
     pub process: u64,
     /// The address at which other servers reach it.
     pub address: String,
+    /// Whether it runs JetStream.
     pub jetstream: bool,
     /// Whether it waits for an operator to add it.
     pub joins: bool,
     /// Whether it belongs to a cluster, even if it shows no charter yet.
     pub has_data: bool,
+    /// The charter of its cluster, if it has one.
     pub charter: Option<Charter>,
     /// The servers at its routes, once all have responded.
     pub seeds: Option<BTreeSet<String>>,
@@ -108,6 +112,7 @@ pub struct Step {
     pub peers: BTreeMap<String, String>,
     /// The names for [`Event::ServersNamed`].
     pub servers: Vec<String>,
+    /// The messages for the server's log.
     pub warnings: Vec<String>,
 }
 

@@ -36,6 +36,7 @@ pub struct Checkup {
     pub totals: BTreeMap<Kind, Totals>,
     /// The number of streams that the meta group has assigned to any server.
     pub assigned_streams: u64,
+    /// The same for consumers.
     pub assigned_consumers: u64,
     /// The reasons, other than an open group's, why the node is unhealthy.
     pub problems: Vec<String>,
@@ -55,7 +56,9 @@ pub struct Checkup {
 /// Counts of a node's groups of one kind.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Totals {
+    /// The groups of which the node has a replica.
     pub replicas: u64,
+    /// Those that it leads.
     pub led: u64,
     /// Excludes groups that only have committed records to apply.
     pub unhealthy: u64,
@@ -64,11 +67,13 @@ pub struct Totals {
 /// The state of one group.
 #[derive(Debug)]
 pub struct GroupHealth {
+    /// The group's id on this node.
     pub id: GroupId,
     /// The name by which clients address the group.
     pub name: String,
     /// Whether the group has metrics of its own. If not, it is described because it is unhealthy.
     pub has_metrics: bool,
+    /// The state of its member.
     pub status: Status,
     /// Whether its only problem is that it has committed records to apply.
     pub is_applying: bool,

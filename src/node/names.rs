@@ -21,9 +21,13 @@ pub const META_GROUP: &str = ".meta";
 /// What a group replicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
+    /// The messages of a stream.
     Stream,
+    /// The state of a consumer.
     Consumer,
+    /// The cluster's assignments.
     Meta,
+    /// An application's state machine.
     Other,
 }
 
@@ -41,6 +45,7 @@ pub struct Names {
 pub struct Named {
     /// `STREAM`, `STREAM.CONSUMER` or [`META_GROUP`]; the group's own name for any other.
     pub name: String,
+    /// What the group replicates.
     pub kind: Kind,
     /// Whether the meta group assigned the group to this server.
     pub assigned: bool,
@@ -55,6 +60,7 @@ pub(super) fn stream_name(StreamKey { account, name }: &StreamKey) -> String {
 }
 
 impl Names {
+    /// Names the node's configured groups.
     pub fn new(node: &Node) -> Self {
         let own = &node.config().name;
         let mut names = Self::default();
@@ -102,14 +108,17 @@ impl Names {
         Some(named)
     }
 
+    /// The group with this name.
     pub fn group(&self, name: &[u8]) -> Option<GroupId> {
         self.by_name.get(core::str::from_utf8(name).ok()?).copied()
     }
 
+    /// The name and kind of a group.
     pub fn get(&self, group: GroupId) -> Option<&Named> {
         self.groups.get(&group)
     }
 
+    /// The name of a group, if it is a stream's.
     pub fn stream(&self, group: GroupId) -> Option<&str> {
         self.get(group).filter(|named| named.kind == Kind::Stream).map(|named| &*named.name)
     }

@@ -495,8 +495,8 @@ impl Raft {
         let (Some(leader), Some(reply)) = (follower.leader, follower.reply.clone()) else { return };
         let last = self.log.last();
         let inbox = match self.form {
-            StateForm::InParts => subject::raft_catchup_in_parts(context.random),
-            StateForm::Whole(_) => subject::raft_catchup(context.random),
+            StateForm::InParts => subject::inboxes::raft_catchup_in_parts(context.random),
+            StateForm::Whole(_) => subject::inboxes::raft_catchup(context.random),
         };
         let phase = if behind { Phase::OwnDisk } else { Phase::Requested { stalls: 0 } };
         let request =

@@ -75,7 +75,7 @@ impl Raft {
     pub(crate) fn call_leader(&mut self, context: &mut Context<'_>, call: &Call) {
         let Ok(leader) = self.other_leader() else { return };
         let inbox = self.call_inbox.get_or_insert_with(|| {
-            let inbox = subject::raft_reply(context.random);
+            let inbox = subject::inboxes::raft_reply(context.random);
             context.out.subscribe(self.group, inbox.clone());
             inbox
         });

@@ -651,7 +651,7 @@ fn send_to(peer: PeerId, subject: Subject, reply: Option<Subject>, payload: Byte
 
 impl Subjects {
     fn new(group: &GroupName, random: &mut Random) -> Self {
-        let append_replies = subject::raft_reply(random);
+        let append_replies = subject::inboxes::raft_reply(random);
         Self {
             append_entries: subject::append_entry(group),
             proposals: subject::proposal(group),
@@ -659,7 +659,7 @@ impl Subjects {
             votes: subject::vote(group),
             catchup_progress: subject::catchup_progress(&append_replies),
             append_replies,
-            vote_replies: subject::raft_reply(random),
+            vote_replies: subject::inboxes::raft_reply(random),
         }
     }
 

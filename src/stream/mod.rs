@@ -117,7 +117,6 @@ pub(crate) use origins::{Origins, Progress, SourcePosition, source_field, source
 pub use publish::Proposal;
 pub(crate) use publish::copy::NotCopied;
 pub(crate) use publish::header::Trace;
-#[doc(hidden)]
 pub use publish::header::field as header_field;
 pub(crate) use publish::previews::Preview;
 pub(crate) use publish::{Publisher, Replaced, without_api_level, without_source};

@@ -49,7 +49,6 @@ impl Snapshot {
 }
 
 /// The number of message ids in a snapshot.
-#[doc(hidden)]
 pub fn ids_in_snapshot(data: &[u8]) -> usize {
     ConfigureStream::message_ids(data).map_or(0, Iterator::count)
 }

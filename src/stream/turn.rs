@@ -58,7 +58,7 @@ impl Turn<'_, '_> {
 
     /// Sends a request, and returns the new inbox for its responses. The caller unsubscribes.
     pub(super) fn ask(&mut self, to: Arc<[PeerId]>, subject: Subject, payload: Bytes) -> Subject {
-        let inbox = subject::sync_reply_subject(self.context.random);
+        let inbox = subject::inboxes::sync_reply_subject(self.context.random);
         self.context.out.subscribe(self.contents.group, inbox.clone());
         let (to, reply) = (Destination::Peers(to), Some(inbox.clone()));
         self.context.out.push(Command::Send { to, subject, reply, payload });

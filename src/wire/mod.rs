@@ -70,9 +70,8 @@ mod backup;
 mod codec;
 mod consumer;
 mod error;
-mod ext;
-#[doc(hidden)]
-pub mod file_store;
+pub(crate) mod ext;
+pub(crate) mod file_store;
 mod meta;
 mod op;
 mod raft;
@@ -116,17 +115,12 @@ pub use error::{Fault, WireError};
 pub use ext::catchup_state::CatchupState;
 pub use ext::comparison::{Comparison, ComparisonMessage};
 pub use ext::configure_stream::ConfigureStream;
-#[doc(hidden)]
-pub use ext::control;
+pub(crate) use ext::control;
 pub(crate) use ext::message_ids::{ID_BYTES, KnownId, MessageIds, Omitted};
 pub use ext::range_digest::RangeDigest;
-#[doc(hidden)]
-pub use ext::record_request::RecordRequest;
-#[doc(hidden)]
-pub use ext::resend;
+pub(crate) use ext::record_request::RecordRequest;
+pub(crate) use ext::resend;
 pub use ext::snapshot_transfer::{SnapshotId, SnapshotTransfer, TransferMessage};
-#[doc(hidden)]
-pub use ext::summary::describe_summary;
 pub use ext::summary::summarize;
 pub(crate) use ext::summary::{Summarized, SummaryReader};
 pub use meta::account_usage::{AccountUsage, TierUsage};

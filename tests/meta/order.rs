@@ -1,7 +1,7 @@
 //! The order of one client's requests, the way of their responses, and planned changes of leader.
 
 use jetwake::event::ClientMessage;
-use jetwake::subject::AFTER_PUBLISHES;
+use jetwake::internals::listener::AFTER_PUBLISHES;
 use jetwake::time::Duration;
 use serde_json::json;
 

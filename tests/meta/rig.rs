@@ -12,10 +12,10 @@ use jetwake::config::{GroupKind, MetaConfig};
 use jetwake::event::{ConsumerAction, Damage, Event, Failure, LostMessages, Request};
 use jetwake::ids::{ByteCount, GroupId, GroupName, RequestId};
 use jetwake::internals::cluster::{Resources, Server};
+use jetwake::internals::wire::control::{Channel, Control};
 use jetwake::limits::Limits;
 use jetwake::memory::{Log, MemoryDisk};
 use jetwake::time::{Duration, Time};
-use jetwake::wire::control::{Channel, Control};
 use jetwake::wire::{
     AppendEntry, ConsumerAssignment, EntryKind, MetaSnapshot, RaftSnapshot, StreamAssignment,
 };

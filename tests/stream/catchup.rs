@@ -125,7 +125,9 @@ fn no_ack_leaves_before_what_it_acknowledges_is_on_disk() {
             pair.two.wait();
         }
         // These acknowledge nothing.
-        pair.two.sent.retain(|sent| !jetwake::wire::resend::Resend::is_one(&sent.payload));
+        pair.two
+            .sent
+            .retain(|sent| !jetwake::internals::wire::resend::Resend::is_one(&sent.payload));
         assert!(pair.two.sent.is_empty(), "nothing is on disk yet");
     }
     assert!(replies > 0);

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use jetwake::catchup::{Config, Follower, Leader, Snapshot, Status};
 use jetwake::event::{Damage, Failure, Opened};
 use jetwake::ids::{ByteCount, Index, PeerId, Sequence, Term};
+use jetwake::internals::wire::resend::Resend;
 use jetwake::memory::Store;
-use jetwake::wire::resend::Resend;
 use jetwake::wire::{StreamMessageView, StreamState, SyncRequest};
 use jetwake::{Command, Event, GroupId, GroupName, Time};
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use jetwake::ids::{PeerId, Sequence};
+use jetwake::internals::inboxes;
 use jetwake::internals::stream::Notice;
 use jetwake::node::Wake;
 use jetwake::subject;
@@ -51,7 +52,7 @@ fn difference(replica: &mut Replica, sender: PeerId, of: PeerId, sequence: u64) 
     let (first, last) = (Sequence::new(sequence), Sequence::new(sequence));
     let body = ComparisonMessage::Differs { of, more: false };
     let payload = Comparison { sender, first, last, body }.to_bytes();
-    let sync = subject::sync_subject_for_stream(&mut replica.random);
+    let sync = inboxes::sync_subject_for_stream(&mut replica.random);
     let subject = subject::comparison(&sync);
     Sent { from: sender, to: replica.me, subject, reply: None, payload }
 }

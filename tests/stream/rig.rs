@@ -13,11 +13,11 @@ use jetwake::event::{Damage, LostMessages, StoreMark, StoredMessage};
 use jetwake::ids::{ByteCount, Index, PeerId, RequestId, Sequence, StoreId, Term};
 use jetwake::internals::Context;
 use jetwake::internals::stream::{Notice, Proposal, Stream};
+use jetwake::internals::wire::resend::{Delivery, Resend};
 use jetwake::limits::Limits;
 use jetwake::memory;
 use jetwake::subject::{Kind, Subject, sync_ack_with};
 use jetwake::time::Duration;
-use jetwake::wire::resend::{Delivery, Resend};
 use jetwake::wire::{ApiError, AppendEntryBuilder, EntryKind, StreamConfig, StreamMessage};
 
 pub(crate) use pair::{Pair, Request};

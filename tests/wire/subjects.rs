@@ -4,7 +4,7 @@ use crate::golden;
 use crate::golden::{text, vectors};
 use bytes::Bytes;
 use jetwake::ids::{GroupName, PeerId};
-use jetwake::internals::Random;
+use jetwake::internals::{Random, inboxes};
 use jetwake::subject::{self, Kind, Report, Subject};
 
 fn parse(text: &str) -> Option<Kind> {
@@ -31,15 +31,15 @@ fn inboxes_are_drawn_from_the_seed_and_come_back() {
     let mut random = Random::new(1);
     let mut same = Random::new(1);
     let mut token = || same.inbox_token();
-    assert_eq!(Kind::parse(&subject::raft_reply(&mut random)), Some(Kind::RaftReply(token())));
-    assert_eq!(Kind::parse(&subject::raft_catchup(&mut random)), Some(Kind::RaftCatchup(token())));
-    let (replies, token_of_replies) = (subject::raft_reply(&mut random), token());
+    assert_eq!(Kind::parse(&inboxes::raft_reply(&mut random)), Some(Kind::RaftReply(token())));
+    assert_eq!(Kind::parse(&inboxes::raft_catchup(&mut random)), Some(Kind::RaftCatchup(token())));
+    let (replies, token_of_replies) = (inboxes::raft_reply(&mut random), token());
     let progress = subject::catchup_progress(&replies);
     for (subject, kind) in [
         (progress, Kind::CatchupProgress(token_of_replies)),
-        (subject::sync_subject_for_stream(&mut random), Kind::Sync(token())),
-        (subject::sync_reply_subject(&mut random), Kind::SyncReply(token())),
-        (subject::info_reply_subject(&mut random), Kind::SyncReply(token())),
+        (inboxes::sync_subject_for_stream(&mut random), Kind::Sync(token())),
+        (inboxes::sync_reply_subject(&mut random), Kind::SyncReply(token())),
+        (inboxes::info_reply_subject(&mut random), Kind::SyncReply(token())),
         (
             subject::sync_ack_wildcard(random.inbox_token()),
             Kind::SyncAck { token: token(), bytes: None },
@@ -47,7 +47,7 @@ fn inboxes_are_drawn_from_the_seed_and_come_back() {
     ] {
         assert_eq!(Kind::parse(&subject), Some(kind));
     }
-    let own = subject::sync_subject("$OWN", &mut random);
+    let own = inboxes::sync_subject("$OWN", &mut random);
     let digits = String::from_utf8(token().to_vec()).expect("digits");
     assert_eq!(own.to_string(), format!("$OWN.{digits}"));
 }
@@ -124,7 +124,7 @@ fn answers_about_another_stream_come_to_an_inbox_that_names_it() {
         let (stream, consumer) = ("Größe".to_owned(), "c".to_owned());
         let token = Random::new(1).inbox_token();
         let digits = str::from_utf8(&token).expect("digits");
-        let subject = subject::api_reply(domain, "n1", (&stream, &consumer), &mut Random::new(1));
+        let subject = inboxes::api_reply(domain, "n1", (&stream, &consumer), &mut Random::new(1));
         assert_eq!(subject, Subject::from(format!("$JSC.R.{expected}.fjFyEjc1.Größe.c.{digits}")));
         let (domain, account) = (expected.to_owned(), *b"fjFyEjc1");
         let kind = Kind::ApiReply { domain, account, stream, consumer, token };

@@ -7,18 +7,18 @@ use bytes::{Bytes, BytesMut};
 use jetwake::ids::{ByteCount, GroupName};
 use jetwake::internals::cluster::decode as decode_meta_entry;
 use jetwake::internals::stream::decode_snapshot;
+use jetwake::internals::wire::RecordRequest;
+use jetwake::internals::wire::control::{Channel, Control};
 use jetwake::limits::Limits;
-use jetwake::wire::control::{Channel, Control};
 use jetwake::wire::{
     AccountUsage, ApiResponse, AppendEntry, AppendResponse, AssignmentReport, BatchMessage,
     CatchupNote, CatchupState, ClusterInfo, Comparison, ConsumerAssignment, ConsumerConfig,
     ConsumerInfo, ConsumerInfoResponse, ConsumerOp, ConsumerState, DeleteRange, GoTime,
     LegacyStreamState, MessageDelete, MetaOp, MetaSnapshot, NamedPeer, Op, PeerState,
-    PublishAckResponse, RaftSnapshot, RecordRequest, SequenceSet, SnapshotHash, SnapshotHead,
-    SnapshotReader, SnapshotRequest, SnapshotTransfer, StreamAlternate, StreamAssignment,
-    StreamConfig, StreamInfo, StreamInfoResponse, StreamMessage, StreamMessageView, StreamOp,
-    StreamPurge, StreamState, SyncRequest, TermAndVote, VoteRequest, VoteResponse, WireError, s2,
-    s2_stream,
+    PublishAckResponse, RaftSnapshot, SequenceSet, SnapshotHash, SnapshotHead, SnapshotReader,
+    SnapshotRequest, SnapshotTransfer, StreamAlternate, StreamAssignment, StreamConfig, StreamInfo,
+    StreamInfoResponse, StreamMessage, StreamMessageView, StreamOp, StreamPurge, StreamState,
+    SyncRequest, TermAndVote, VoteRequest, VoteResponse, WireError, s2, s2_stream,
 };
 
 use super::memory::Memory;
@@ -394,7 +394,7 @@ pub fn record_request(input: &[u8]) {
 
 /// A message about the lost parts of a catchup.
 pub fn resend(input: &[u8]) {
-    let decode = Memory::times(32).bounds(jetwake::wire::resend::Resend::decode);
+    let decode = Memory::times(32).bounds(jetwake::internals::wire::resend::Resend::decode);
     for message in [input, &sealed_anew(input)] {
         if let Ok(resend) = decode(&Bytes::copy_from_slice(message)) {
             assert_eq!(decode(&resend.to_bytes()), Ok(resend));

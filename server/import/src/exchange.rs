@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use jetwake::ids::PeerId;
-use jetwake::wire::file_store::Checksum;
+use jetwake::internals::file_store::Checksum;
 use serde::{Deserialize, Serialize};
 
 use crate::client::Client;

@@ -18,9 +18,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use jetwake::ids::PeerId;
+use jetwake::internals::file_store::Checksum;
 use jetwake::wire::RetentionPolicy;
 use jetwake::wire::api_level::{API_LEVEL, REQUIRED_LEVEL};
-use jetwake::wire::file_store::Checksum;
 
 use self::blocks::Blocks;
 use self::files::{MAX_STATE, MetaFile, directories, name, read};

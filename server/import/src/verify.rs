@@ -1,7 +1,7 @@
 //! Reads a restored stream back as a backup, and compares a digest of its messages with the store's.
 
 use jetwake::ids::Sequence;
-use jetwake::wire::file_store::{Checksum, Record};
+use jetwake::internals::file_store::{Checksum, Record};
 use jetwake::wire::{BackupEntry, BackupReader, SequenceSet};
 use serde_json::json;
 

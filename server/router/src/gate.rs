@@ -15,7 +15,7 @@ mod held;
 mod senders;
 mod stored_subjects;
 
-use jetwake::subject::needs_operator;
+use jetwake::internals::listener::needs_operator;
 
 use self::cleared::{BarredHubs, Provenance, Step, Way};
 pub(crate) use self::cleared::{Cleared, Origin};

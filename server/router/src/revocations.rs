@@ -8,8 +8,8 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use jetwake::Time;
+use jetwake::internals::listener::PULLER;
 use jetwake::internals::stream::header_field;
-use jetwake::subject::PULLER;
 
 use crate::accounts::Space;
 use crate::protocol::number;

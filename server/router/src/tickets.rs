@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use jetwake::internals::Random;
-use jetwake::subject::TICKET;
+use jetwake::internals::listener::TICKET;
 
 use crate::Identity;
 use crate::envelope::Envelope;

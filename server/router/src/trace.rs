@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use jetwake::Time;
+use jetwake::internals::listener::TICKET;
 use jetwake::internals::stream::header_field;
-use jetwake::subject::{TICKET, is_valid_publish};
+use jetwake::subject::is_valid_publish;
 use jetwake::wire::GoTime;
 use serde_json::{Value, json};
 

@@ -19,7 +19,7 @@ use crate::event::ClientMessage;
 use crate::ids::Index;
 use crate::jetstream::link::Interest;
 use crate::stream::duration;
-use crate::subject::PULLER;
+use crate::subject::listener::PULLER;
 use crate::time::{Duration, Time};
 use crate::wire::{ConsumerConfig, PriorityPolicy, PullRequest, SequencePair};
 

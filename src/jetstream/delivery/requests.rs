@@ -22,7 +22,7 @@ use crate::ids::{PeerId, Sequence};
 use crate::internal::outbox::Outbox;
 use crate::jetstream::link::{ECHO, check_api_level, header_number};
 use crate::stream::index::StreamIndex;
-use crate::subject::PULLER;
+use crate::subject::listener::PULLER;
 use crate::wire::{
     Ack, AckPolicy, AckSubject, ApiError, ApiResponse, ConsumerConfig, ConsumerOp, DeliverPolicy,
     PullRequest, ResponseType, read_json,

@@ -41,7 +41,7 @@ use crate::internal::work::Allowance;
 use crate::raft::{ReadIndex, Readers};
 use crate::stream::index::{Filters, StreamIndex};
 use crate::stream::{Fetched, Reader, Stream, header_field};
-use crate::subject::AFTER_PUBLISHES;
+use crate::subject::listener::AFTER_PUBLISHES;
 use crate::time::Time;
 use crate::wire::{ApiError, ResponseType, StreamConfig};
 

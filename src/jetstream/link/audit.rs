@@ -16,7 +16,7 @@ use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::internal::sorted::SortedMap;
 use crate::stream::header_field;
-use crate::subject::needs_operator;
+use crate::subject::listener::needs_operator;
 use crate::time::{Duration, Time};
 
 const SUBJECT: &[u8] = b"$JS.EVENT.ADVISORY.API";

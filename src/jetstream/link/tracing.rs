@@ -16,7 +16,8 @@ use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::ids::GroupId;
 use crate::stream::header_field;
-use crate::subject::{TICKET, is_valid_publish};
+use crate::subject::is_valid_publish;
+use crate::subject::listener::TICKET;
 use crate::wire::go_json::{self, Framing};
 use crate::wire::{ApiError, GoTime};
 

@@ -26,7 +26,7 @@ use crate::internal::random::Random;
 use crate::jetstream::link::{ECHO, STREAM_IDENTITY, header_number, with_echo};
 use crate::limits::Limits;
 use crate::stream::header_field;
-use crate::subject::split_delivery;
+use crate::subject::listener::split_delivery;
 use crate::time::{Duration, Time};
 use crate::wire::resend::Resend;
 use crate::wire::{

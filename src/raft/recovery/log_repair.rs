@@ -231,7 +231,7 @@ impl Recovery {
         let end = Position { index: last, term: env.view.promised.max(env.view.log.last().term) };
         let end =
             if machine.applied == last { Position { term: machine.term, ..end } } else { end };
-        let inbox = subject::raft_reply(env.random);
+        let inbox = subject::inboxes::raft_reply(env.random);
         env.out.subscribe(env.view.group, inbox.clone());
         let mut loads = Loads::default();
         loads.records(env, last, last, Load::TailEnd);

@@ -15,14 +15,18 @@ const MAGIC: u8 = 11;
 /// The bytes of a node in a set of sequences.
 const NODE: u64 = 8 + 256 + 2;
 
+/// A stream's index of its blocks.
 #[derive(Debug)]
 pub struct Index {
+    /// The version of the file's format.
     pub version: u8,
+    /// The stream's last sequence.
     pub last: u64,
     /// The time of the newest message that it knows of.
     pub time: i64,
     /// The blocks with messages.
     pub spans: Vec<Span>,
+    /// The end of the blocks when it was written.
     pub end: End,
     messages: u64,
     bytes: u64,
@@ -33,16 +37,24 @@ pub struct Index {
 /// The number of the last block, and its last checksum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct End {
+    /// The block's number.
     pub block: u64,
+    /// The checksum of its last record.
     pub checksum: u64,
 }
 
+/// The sequences in one block.
 #[derive(Debug)]
 pub struct Span {
+    /// The block's number.
     pub block: u64,
+    /// Its first sequence.
     pub first: u64,
+    /// Its last sequence.
     pub last: u64,
+    /// The time of its last message.
     pub last_time: i64,
+    /// The sequences in between that have no message.
     pub deleted: SequenceSet,
 }
 
@@ -112,6 +124,7 @@ impl Index {
         self.spans.iter().map(live).fold(0, u64::saturating_add) == self.messages
     }
 
+    /// Whether it lists a message with this sequence.
     pub fn has(&self, sequence: u64) -> bool {
         let span = self.spans.get(self.spans.partition_point(|span| span.last < sequence));
         span.is_some_and(|it| it.first <= sequence && !it.deleted.contains(Sequence::new(sequence)))

@@ -21,6 +21,7 @@ pub const FUZZING: bool = cfg!(fuzzing);
 pub struct Checksum(Key);
 
 impl Checksum {
+    /// The checksum with this name as its key.
     pub fn keyed(name: &str) -> Self {
         let digest = Sha256::digest(name.as_bytes());
         let mut lanes = digest.as_chunks().0.iter().copied().map(u64::from_le_bytes);
@@ -32,6 +33,7 @@ impl Checksum {
         Self::keyed(&alloc::format!("{name}-{block}"))
     }
 
+    /// The checksum of the concatenated parts.
     pub fn of(&self, parts: &[&[u8]]) -> u64 {
         let mut hasher = HighwayHasher::new(self.0);
         parts.iter().for_each(|part| hasher.append(part));
@@ -55,6 +57,7 @@ impl Checksum {
 pub struct Cursor<'a>(pub &'a [u8]);
 
 impl<'a> Cursor<'a> {
+    /// The next bytes.
     pub fn take(&mut self, length: u64) -> Option<&'a [u8]> {
         self.0.split_off(..usize::try_from(length).ok()?)
     }
@@ -65,12 +68,14 @@ impl<'a> Cursor<'a> {
         Some(bytes.fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
     }
 
+    /// An unsigned varint.
     pub fn varint(&mut self) -> Option<u64> {
         let last = self.0.iter().take(10).position(|byte| *byte < 0x80)?;
         let digits = self.take(last as u64 + 1)?.iter().rev();
         Some(digits.fold(0, |sum, digit| sum << 7 | u64::from(digit & 0x7f)))
     }
 
+    /// A varint in the zigzag encoding.
     pub fn signed(&mut self) -> Option<i64> {
         self.varint().map(|it| (it >> 1).cast_signed() ^ -(it & 1).cast_signed())
     }

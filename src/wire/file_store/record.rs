@@ -11,16 +11,22 @@ const HAS_HEADER: u64 = 1 << 31;
 const ERASED: u64 = 1 << 63;
 const TOMBSTONE: u64 = 1 << 62;
 
+/// A message in a block, or the removal of one.
 #[derive(Clone, Copy, Debug)]
 pub struct Record<'a> {
+    /// The message's sequence.
     pub sequence: u64,
+    /// Its timestamp, in nanoseconds since 1970.
     pub time: i64,
     /// Whether it says that the sequence has no message.
     pub is_removal: bool,
     /// The number of its block, or 0 if only the log has it.
     pub block: u64,
+    /// Its subject.
     pub subject: &'a [u8],
+    /// Its header block, or empty.
     pub header: &'a [u8],
+    /// Its body.
     pub payload: &'a [u8],
 }
 

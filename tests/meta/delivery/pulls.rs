@@ -1,7 +1,7 @@
 //! Pull requests, their status messages, and priority groups.
 
 use jetwake::event::ClientEvent;
-use jetwake::subject::PULLER;
+use jetwake::internals::listener::PULLER;
 use jetwake::time::Duration;
 use serde_json::json;
 

@@ -226,7 +226,7 @@ impl Administration {
                 if self.has_stray {
                     continue;
                 }
-                let account = jetwake::machine::ACCOUNT.into();
+                let account = jetwake::internals::GROUPS_ACCOUNT.into();
                 key = StreamKey { account, name: format!("{KIND}/{PLAIN}") };
             }
             let stream = assigned.stream(&key);

@@ -17,7 +17,8 @@ use jetwake::event::{
     AsideCopy, Damage, Damaged, Event, Failure, Opened, SnapshotFound, StoreMark,
 };
 use jetwake::ids::{ByteCount, GroupId, Index, LoadId, Sequence, StoreId, WriteId};
-use jetwake::memory::{self, Buffered};
+use jetwake::internals::memory::Buffered;
+use jetwake::memory;
 use jetwake::time::{Duration, Time};
 use smallvec::SmallVec;
 
@@ -610,7 +611,7 @@ impl Disk {
 
 /// The contents of a log and a store. A snapshot of more than `whole_snapshots` bytes is read in parts.
 pub(crate) fn opened(log: &Log, store: &Store, whole_snapshots: usize) -> Opened {
-    let mut opened = memory::opened(&log.data, &store.data);
+    let mut opened = jetwake::internals::memory::opened(&log.data, &store.data);
     if let Some(snapshot) = log.snapshot().filter(|it| it.file.len() > whole_snapshots) {
         opened.snapshot = Some(SnapshotFound::InParts { length: snapshot.file.len() as u64 });
     }

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use jetwake::command::{LogChange, SnapshotFile as Which};
 use jetwake::event::{Damage, Damaged, Event, Failure, RecoveryStatus, TermAndVote};
 use jetwake::ids::{ByteCount, Index, LoadId};
-use jetwake::memory::{self, Contents};
+use jetwake::internals::memory::Contents;
+use jetwake::memory;
 
 use crate::ledger;
 

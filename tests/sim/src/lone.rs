@@ -24,13 +24,13 @@ use jetwake::command::{Answer, CheckpointUpdate, Command, Destination, Report, R
 use jetwake::config::{Config, GroupConfig, GroupKind};
 use jetwake::event::{CheckpointStep, Event, Request, StateMachineEvent};
 use jetwake::ids::{GroupId, GroupName, Index, PeerId, RequestId, Term};
+use jetwake::internals::wire::control::Channel;
+use jetwake::internals::wire::resend::{Delivery, Poll, Resend};
 use jetwake::limits::{Limits, Timers};
 use jetwake::node::Node;
 use jetwake::status::{Health, Status};
 use jetwake::subject::{self, Subject};
 use jetwake::time::{Duration, Time};
-use jetwake::wire::control::Channel;
-use jetwake::wire::resend::{Delivery, Poll, Resend};
 use jetwake::wire::{AppendEntry, AppendResponse, VoteRequest, VoteResponse};
 
 use crate::network::{Subscriptions, is_literal};

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use jetwake::command::StoreChange;
 use jetwake::event::{Damage, LostMessages, StoreMark, StoredMessage};
 use jetwake::ids::{ByteCount, Sequence};
-use jetwake::memory::{self, Contents};
+use jetwake::internals::memory::Contents;
+use jetwake::memory;
 
 /// The contents of a store, and its corruption.
 #[derive(Clone, Debug, Default)]

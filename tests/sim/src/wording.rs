@@ -10,10 +10,10 @@ use bytes::Bytes;
 use jetwake::command::{LogChange, Report, Role, StoreChange};
 use jetwake::event::{RecoveryStatus, Request, StoreMark};
 use jetwake::ids::{Index, PeerId, Sequence, Term};
+use jetwake::internals::wire::control::{Channel, Control, SleepChange};
+use jetwake::internals::wire::resend::Resend;
 use jetwake::limits::Limits;
 use jetwake::subject::{Kind as SubjectKind, Subject};
-use jetwake::wire::control::{Channel, Control, SleepChange};
-use jetwake::wire::resend::Resend;
 use jetwake::wire::{
     AppendEntry, AppendResponse, CatchupState, Comparison, ComparisonMessage, Entry, EntryKind,
     PeerState, RangeDigest, SnapshotId, SnapshotTransfer, StreamOp, SyncRequest, TransferMessage,

@@ -256,7 +256,7 @@ impl Workload {
     fn contents(&self) -> Arc<Vec<Contents>> {
         let read = |group| {
             let (log, store) = (self.log(group), self.store(group));
-            let opened = memory::opened(&log, &store);
+            let opened = jetwake::internals::memory::opened(&log, &store);
             Contents {
                 opened,
                 records: log.records.into(),

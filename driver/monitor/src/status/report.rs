@@ -206,7 +206,9 @@ impl Placed {
     pub(crate) fn step(node: &Node, names: &Names, now: Time, mut from: usize) -> Vec<Self> {
         let mut found = Vec::new();
         let streams = node.assignments().into_iter().flat_map(|it| it.streams());
-        for (key, stream) in streams.filter(|(key, _)| key.account != jetwake::machine::ACCOUNT) {
+        for (key, stream) in
+            streams.filter(|(key, _)| key.account != jetwake::internals::GROUPS_ACCOUNT)
+        {
             if let Some(rest) = from.checked_sub(1 + stream.consumers().len()) {
                 from = rest;
                 continue;

@@ -8,8 +8,8 @@ use std::process::Command;
 use async_nats::Client;
 use futures_util::future::select;
 use jetwake::internals::Random;
+use jetwake::internals::file_store::Checksum;
 use jetwake::wire::ConsumerState;
-use jetwake::wire::file_store::Checksum;
 use serde_json::json;
 
 use super::{

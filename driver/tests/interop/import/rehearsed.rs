@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use jetwake::wire::file_store::Checksum;
+use jetwake::internals::file_store::Checksum;
 use serde_json::json;
 
 use super::{

@@ -1,6 +1,6 @@
 //! Decoders for the control messages between jetwake nodes.
 
-use jetwake::wire::control::{Channel, Control};
+use jetwake::internals::wire::control::{Channel, Control};
 
 use super::DecodeError;
 use super::fields::{Decoded, peer};

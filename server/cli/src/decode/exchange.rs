@@ -4,12 +4,13 @@
 //! used that inbox as a reply subject.
 
 use bytes::Bytes;
+use jetwake::internals::wire::RecordRequest;
+use jetwake::internals::wire::resend::Resend;
 use jetwake::subject::{Kind, Report, Subject, Token};
-use jetwake::wire::resend::Resend;
 use jetwake::wire::{
     AccountUsage, AppendEntry, AppendResponse, AssignmentReport, CatchupState, Comparison,
-    ComparisonMessage, Entry, EntryKind, Op, RecordRequest, SnapshotRequest, SnapshotTransfer,
-    StreamOp, SyncRequest, TierUsage, TransferMessage, VoteRequest, VoteResponse, WireError,
+    ComparisonMessage, Entry, EntryKind, Op, SnapshotRequest, SnapshotTransfer, StreamOp,
+    SyncRequest, TierUsage, TransferMessage, VoteRequest, VoteResponse, WireError,
 };
 
 use super::bounded::BoundedMap;

@@ -1,7 +1,7 @@
 //! The table of message kinds.
 
 use bytes::Bytes;
-use jetwake::wire::control::Channel;
+use jetwake::internals::wire::control::Channel;
 
 use super::control_kinds::control;
 use super::fields::Decoded;

@@ -1,12 +1,12 @@
 //! Decoders for Raft messages, Raft files and peer subjects.
 
 use jetwake::ids::GroupName;
+use jetwake::internals::wire::RecordRequest;
+use jetwake::internals::wire::resend::Resend;
 use jetwake::subject::{self, Subject};
-use jetwake::wire::resend::Resend;
 use jetwake::wire::{
     AppendEntry, AppendResponse, Entry, EntryKind, NamedPeer, PeerState, RaftSnapshot,
-    RecordRequest, SnapshotRequest, SnapshotTransfer, TermAndVote, TransferMessage, VoteRequest,
-    VoteResponse,
+    SnapshotRequest, SnapshotTransfer, TermAndVote, TransferMessage, VoteRequest, VoteResponse,
 };
 use serde_json::{Value, json};
 

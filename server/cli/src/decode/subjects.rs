@@ -1,10 +1,11 @@
 //! Infers the kind of a message from its subject.
 
 use bytes::Bytes;
+use jetwake::internals::wire::RecordRequest;
+use jetwake::internals::wire::control::Channel;
+use jetwake::internals::wire::resend::Resend;
 use jetwake::subject::{Kind, Subject};
-use jetwake::wire::control::Channel;
-use jetwake::wire::resend::Resend;
-use jetwake::wire::{AppendResponse, Comparison, RecordRequest, SnapshotRequest, SnapshotTransfer};
+use jetwake::wire::{AppendResponse, Comparison, SnapshotRequest, SnapshotTransfer};
 
 use super::DecodeError;
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use jetwake::wire::file_store::{
+use jetwake::internals::file_store::{
     Checksum, Cursor, End, Index, Record, decode_block, decode_record, is_torn,
 };
 

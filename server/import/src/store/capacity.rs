@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use jetwake::internals::file_store::Record;
 use jetwake::internals::stream::header_field;
 use jetwake::wire::StreamConfig;
-use jetwake::wire::file_store::Record;
 
 use super::blocks::Blocks;
 use crate::{ImportError, Result};

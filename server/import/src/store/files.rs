@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use jetwake::ids::ByteCount;
+use jetwake::internals::file_store::FUZZING;
 use jetwake::limits::Limits;
-use jetwake::wire::file_store::FUZZING;
 use jetwake::wire::{ConsumerConfig, GoTime, StreamConfig};
 use serde::Deserialize;
 

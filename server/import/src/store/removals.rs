@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use jetwake::ids::Sequence;
+use jetwake::internals::file_store::Record;
 use jetwake::subject::matches;
-use jetwake::wire::file_store::Record;
 use jetwake::wire::{DeleteBlock, SequenceSet, StreamPurge, StreamState};
 
 /// For each filter, the last purged sequence.

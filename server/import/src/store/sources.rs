@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use jetwake::internals::file_store::{Cursor, Record};
 use jetwake::internals::stream::header_field;
-use jetwake::wire::file_store::{Cursor, Record};
 use jetwake::wire::{StreamConfig, StreamSource};
 
 use super::files::{MAX_BLOCK, read};

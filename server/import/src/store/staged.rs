@@ -7,7 +7,7 @@
 
 use std::path::{Path, PathBuf};
 
-use jetwake::wire::file_store::Checksum;
+use jetwake::internals::file_store::Checksum;
 
 use super::files::{limits, read};
 use crate::Result;

@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use jetwake::ids::Sequence;
+use jetwake::internals::file_store::{Index, Record};
 use jetwake::subject::matches;
-use jetwake::wire::file_store::{Index, Record};
 use jetwake::wire::{ConsumerConfig, SequenceSet, StreamConfig};
 
 use super::blocks::Blocks;

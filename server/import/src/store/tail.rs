@@ -4,9 +4,9 @@
 //! Upstream: `applyStreamEntries` in `server/jetstream_cluster.go`.
 
 use jetwake::ids::Sequence;
+use jetwake::internals::file_store::Record;
 use jetwake::internals::stream::header_field;
 use jetwake::subject_transform::Transform;
-use jetwake::wire::file_store::Record;
 use jetwake::wire::{
     DiscardPolicy, RetentionPolicy, SequenceSet, StreamConfig, StreamMessage, StreamOp, StreamState,
 };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jetwake::event::ClientMessage;
-use jetwake::subject::needs_operator;
+use jetwake::internals::listener::needs_operator;
 
 use super::{Cleared, Gate, Origin, Way, denied_dead_letter};
 use crate::accounts::Space;

@@ -3,7 +3,7 @@
 //! A [`Cleared`] is large. The functions on each message's way are inlined, so that it is built once, in place.
 
 use bytes::Bytes;
-use jetwake::subject::{TICKET, split_delivery};
+use jetwake::internals::listener::{TICKET, split_delivery};
 
 use super::cleared::{BarredHubs, Provenance};
 use super::{Cleared, Gate, Origin, denied_dead_letter};

@@ -11,8 +11,9 @@
 
 use std::mem::take;
 
+use jetwake::internals::listener::{AFTER_PUBLISHES, needs_operator};
 use jetwake::internals::refusal_without_jetstream;
-use jetwake::subject::{AFTER_PUBLISHES, matches, needs_operator};
+use jetwake::subject::matches;
 use serde_json::json;
 
 use super::Router;

@@ -2,8 +2,9 @@
 //!
 //! Invariant: JetStream gets an API request only with this router's description of its client.
 
+use jetwake::internals::listener::{AFTER_PUBLISHES, PULLER, needs_operator};
 use jetwake::internals::refusal_without_jetstream;
-use jetwake::subject::{AFTER_PUBLISHES, PULLER, is_valid_publish, needs_operator};
+use jetwake::subject::is_valid_publish;
 
 use super::Router;
 use crate::accounts::Space;

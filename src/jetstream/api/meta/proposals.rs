@@ -33,7 +33,8 @@ use crate::jetstream::api::rules::requests::{Asked, DeliveryFacts};
 use crate::jetstream::link::bad_request;
 use crate::limits::Limits;
 use crate::machine::ACCOUNT;
-use crate::subject::{Subject, info_reply_subject};
+use crate::subject::Subject;
+use crate::subject::inboxes::info_reply_subject;
 use crate::time::{Duration, Time};
 use crate::wire::{ApiError, ClientInfo, ClusterInfo, GoTime, ResponseType, read_json};
 

@@ -25,7 +25,8 @@ use crate::internal::response::Response;
 use crate::internal::sorted::{SortedMap, sort_by_key};
 use crate::jetstream::api::request::{ApiRequest, Part};
 use crate::options::ConfiguredStream;
-use crate::subject::{Subject, collide, info_reply_subject};
+use crate::subject::inboxes::info_reply_subject;
+use crate::subject::{Subject, collide};
 use crate::time::Time;
 use crate::wire::{
     ApiError, ClientInfo, ClusterInfo, ConsumerList, GoTime, Page, RaftGroup, ResponseType,

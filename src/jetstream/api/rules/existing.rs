@@ -12,7 +12,7 @@ use crate::cluster::placement::{Wanted, select_peers};
 use crate::config::ConsumerBounds;
 use crate::ids::PeerId;
 use crate::internal::random::Random;
-use crate::subject::sync_subject_for_stream;
+use crate::subject::inboxes::sync_subject_for_stream;
 use crate::wire::{ApiError, ConsumerAssignment, RaftGroup, StreamAssignment, StreamConfig};
 
 /// Assigns a stream to the members among its [former servers](crate::stream::RESTORE_PEERS), and to others if those are too few.

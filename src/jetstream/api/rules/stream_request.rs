@@ -16,13 +16,12 @@ use crate::cluster::assignments::StreamKey;
 use crate::cluster::consumer_group::group_name;
 use crate::cluster::inflight::Foresight;
 use crate::cluster::levels::{keep_stream_level, note_stream_level};
-use crate::cluster::placement::OVER_BUDGET;
-use crate::cluster::placement::{Field, Wanted, preferred, select_peers};
+use crate::cluster::placement::{Field, OVER_BUDGET, Wanted, preferred, select_peers};
 use crate::cluster::servers::Servers;
 use crate::ids::PeerId;
 use crate::internal::random::Random;
 use crate::internal::sorted::sort_by_key;
-use crate::subject::sync_subject_for_stream;
+use crate::subject::inboxes::sync_subject_for_stream;
 use crate::wire::{
     ApiError, ClientInfo, ConsumerAssignment, GoTime, RaftGroup, StorageType, StreamAssignment,
     StreamConfig,

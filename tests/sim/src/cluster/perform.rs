@@ -6,8 +6,8 @@ use jetwake::command::{
 use jetwake::config::GroupKind;
 use jetwake::event::{Event, StateMachineEvent};
 use jetwake::ids::{GroupId, Index, PeerId, RequestId, Term};
+use jetwake::status::Unfit;
 use jetwake::time::Time;
-use jetwake::wire::control::Unfit;
 use jetwake::wire::{RetentionPolicy, SnapshotTransfer};
 
 use super::bounded::Refusal;

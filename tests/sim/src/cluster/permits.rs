@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jetwake::command::LogChange;
 use jetwake::event::{Event, RecoveryStatus};
 use jetwake::ids::{GroupId, GroupName, PeerId};
-use jetwake::wire::control::{Channel, Control};
+use jetwake::internals::wire::control::{Channel, Control};
 
 use super::Cluster;
 use crate::checkers::Seen;

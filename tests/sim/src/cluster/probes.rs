@@ -77,7 +77,7 @@ fn check_routes(Member { node, names, .. }: &Member) -> Result<(), String> {
     let list = ask("", Request::Info).err().unwrap_or_default();
     for (key, stream) in node.assignments().into_iter().flat_map(|it| it.streams()) {
         let name = match &*key.account {
-            jetwake::machine::ACCOUNT => continue,
+            jetwake::internals::GROUPS_ACCOUNT => continue,
             ClientInfo::GLOBAL_ACCOUNT => key.name.clone(),
             account => format!("{account}/{}", key.name),
         };

@@ -4,8 +4,9 @@ use bytes::Bytes;
 use jetwake::command::{Command, PageOperation, StoreChange};
 use jetwake::event::{Event, StoredSummary};
 use jetwake::ids::{GroupId, Sequence};
+use jetwake::internals::wire::describe_summary;
 use jetwake::memory::Store;
-use jetwake::wire::{describe_summary, summarize};
+use jetwake::wire::summarize;
 
 use super::Rule;
 use super::changes::bytes;

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use jetwake::command::{Command, LogChange, SnapshotFile, StoreChange};
 use jetwake::event::{Damage, Damaged, Event, Failure, Opened, RecoveryStatus, StoreMark};
 use jetwake::ids::{ByteCount, Index, LoadId, WriteId};
-use jetwake::memory::{Buffered, MemoryDisk};
+use jetwake::internals::memory::Buffered;
+use jetwake::memory::MemoryDisk;
 
 use crate::log::Log;
 use crate::store::Store;
