@@ -6,7 +6,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use jetwake_sim::script::retell;
+use jetwake_sim::internals::script::retell;
 
 /// How many lines are shown before and after the first difference of a story.
 const AROUND: usize = 4;

@@ -6,8 +6,8 @@ use jetwake::ids::{GroupId, PeerId};
 
 use jetwake::status::Status;
 use jetwake::time::Duration;
-use jetwake_sim::numbers::Member;
-use jetwake_sim::workload::quick_timers;
+use jetwake_sim::internals::numbers::Member;
+use jetwake_sim::internals::workload::quick_timers;
 use jetwake_sim::{ClientPlan, Cluster, Machine, Setup};
 
 pub(crate) const GROUP: GroupId = GroupId(0);

@@ -4,7 +4,7 @@ use jetwake::config::GroupKind;
 use jetwake::event::{ConsumerAction, Request};
 use jetwake::ids::Sequence;
 use jetwake::wire::{AckPolicy, ConsumerConfig};
-use jetwake_sim::workload::quick_timers;
+use jetwake_sim::internals::workload::quick_timers;
 use jetwake_sim::{Cluster, Setup};
 
 use crate::common::{GROUP, milliseconds, seconds};

@@ -2,8 +2,8 @@
 
 use core::time::Duration;
 
-use jetwake_sim::story::Detail;
-use jetwake_sim::workload::{Groups, Options, Outcome, attempt};
+use jetwake_sim::Detail;
+use jetwake_sim::internals::workload::{Groups, Options, Outcome, attempt};
 
 const SHORT: Duration = Duration::from_secs(20);
 
@@ -30,7 +30,7 @@ fn the_same_seed_gives_the_same_commands_of_a_long_run() {
 
 #[test]
 fn the_same_seed_gives_the_same_commands_with_jetstream_clients() {
-    same_with(jetwake_sim::jetstream::attempt, Groups::Meta, Duration::from_secs(2));
+    same_with(jetwake_sim::internals::jetstream::attempt, Groups::Meta, Duration::from_secs(2));
 }
 
 fn same(groups: Groups, time: Duration) {

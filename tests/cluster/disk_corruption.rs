@@ -6,9 +6,9 @@ use jetwake::config::{GroupKind, MetaConfig};
 use jetwake::event::RecoveryStatus;
 use jetwake::ids::{ByteCount, GroupId, Index};
 use jetwake::status::Status;
-use jetwake_sim::administration::AdministrationPlan;
-use jetwake_sim::disk::Rot;
-use jetwake_sim::process::{ChangeDoom, RareChange};
+use jetwake_sim::internals::administration::AdministrationPlan;
+use jetwake_sim::internals::disk::Rot;
+use jetwake_sim::internals::process::{ChangeDoom, RareChange};
 use jetwake_sim::{ClientPlan, Cluster, Machine, Setup};
 
 use crate::common::{

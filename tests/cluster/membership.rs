@@ -3,14 +3,11 @@
 use jetwake::command::Role;
 use jetwake::event::Request;
 use jetwake::ids::{ByteCount, Index, PeerId};
-use jetwake_sim::client::Told;
-use jetwake_sim::coverage::Coverage;
-use jetwake_sim::dice::Dice;
-use jetwake_sim::faults::Fault;
-use jetwake_sim::process::Doom;
-use jetwake_sim::setup::stream;
-use jetwake_sim::workload::quick_timers;
-use jetwake_sim::{Change, ClientPlan, Cluster, Machine, Setup};
+use jetwake_sim::internals::client::Told;
+use jetwake_sim::internals::process::Doom;
+use jetwake_sim::internals::setup::stream;
+use jetwake_sim::internals::workload::quick_timers;
+use jetwake_sim::{Change, ClientPlan, Cluster, Coverage, Dice, Fault, Machine, Setup};
 
 use crate::common::{
     GROUP, N1, N2, N3, N4, acknowledged, acknowledged_in, busy_client, info, led, milliseconds,

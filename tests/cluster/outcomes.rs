@@ -5,8 +5,7 @@ use jetwake::command::{Outcome, RequestError, Success};
 use jetwake::event::{Query, Request};
 use jetwake::ids::{RequestId, Sequence};
 use jetwake::wire::ApiError;
-use jetwake_sim::dice::Dice;
-use jetwake_sim::{ClientPlan, Cluster, Machine, Setup};
+use jetwake_sim::{ClientPlan, Cluster, Dice, Machine, Setup};
 
 use crate::common::{GROUP, led, seconds};
 

@@ -2,9 +2,9 @@
 //! hands out as they are.
 
 use jetwake::ids::{ByteCount, Index};
-use jetwake_sim::client::{Told, told};
-use jetwake_sim::process::Doom;
-use jetwake_sim::workload::quick_timers;
+use jetwake_sim::internals::client::{Told, told};
+use jetwake_sim::internals::process::Doom;
+use jetwake_sim::internals::workload::quick_timers;
 use jetwake_sim::{Cluster, Machine, Setup};
 
 use crate::common::{

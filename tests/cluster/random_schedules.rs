@@ -7,11 +7,9 @@
 
 use core::time::Duration;
 
-use jetwake_sim::coverage::Coverage;
-use jetwake_sim::faults::Fault;
-use jetwake_sim::jetstream;
-use jetwake_sim::story::Detail;
-use jetwake_sim::workload::{Groups, Options, Outcome, run};
+use jetwake_sim::internals::jetstream;
+use jetwake_sim::internals::workload::{Groups, Options, Outcome, run};
+use jetwake_sim::{Coverage, Detail, Fault};
 
 fn number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;

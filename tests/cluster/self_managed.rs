@@ -7,9 +7,9 @@ use jetwake::event::Request;
 use jetwake::ids::{ByteCount, Sequence};
 use jetwake::time::Duration;
 use jetwake::wire::StreamConfig;
-use jetwake_sim::client::Told;
-use jetwake_sim::setup::stream;
-use jetwake_sim::workload::quick_timers;
+use jetwake_sim::internals::client::Told;
+use jetwake_sim::internals::setup::stream;
+use jetwake_sim::internals::workload::quick_timers;
 use jetwake_sim::{Change, ClientPlan, Cluster, Machine, Setup};
 use serde_json::{Value, json};
 

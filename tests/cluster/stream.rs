@@ -7,9 +7,9 @@ use jetwake::event::Request;
 use jetwake::ids::{ByteCount, GroupId, Sequence};
 use jetwake::status::{Health, Lacking};
 use jetwake::wire::StreamConfig;
-use jetwake_sim::client::{Told, told};
-use jetwake_sim::process::Doom;
-use jetwake_sim::workload::quick_timers;
+use jetwake_sim::internals::client::{Told, told};
+use jetwake_sim::internals::process::Doom;
+use jetwake_sim::internals::workload::quick_timers;
 use jetwake_sim::{Change, ClientPlan, Cluster, Machine, Setup};
 
 use crate::common::{

@@ -10,7 +10,7 @@ use jetwake::limits::Limits;
 use jetwake::subject::{self, Subject};
 use jetwake::time::{Duration, Time};
 use jetwake::wire::{StreamConfig, StreamInfo};
-use jetwake_sim::lone::Append;
+use jetwake_sim::internals::lone::Append;
 
 use crate::cluster::{Cluster, Hooks};
 use crate::rig::published;

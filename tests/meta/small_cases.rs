@@ -183,7 +183,7 @@ impl Servers {
         };
         let mut servers = Self::stopped(count, [group]);
         servers.is_verbose = std::env::var_os("JETWAKE_CASE").is_some();
-        servers.now = jetwake_sim::setup::EPOCH;
+        servers.now = jetwake_sim::internals::setup::EPOCH;
         servers
     }
 

@@ -5,8 +5,8 @@ use jetwake::limits::Limits;
 use jetwake::status::{Cancelled, Catchup, Gap};
 use jetwake::subject::{self, Subject};
 use jetwake::wire::{AppendEntry, AppendResponse, EntryKind, SnapshotRequest, StreamState};
-use jetwake_sim::lone::{Append, Lone, Message, Sent};
-use jetwake_sim::workload::quick_timers;
+use jetwake_sim::internals::lone::{Append, Lone, Message, Sent};
+use jetwake_sim::internals::workload::quick_timers;
 use jetwake_sim::{ClientPlan, Cluster, Setup};
 
 use crate::common::{

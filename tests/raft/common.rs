@@ -9,7 +9,7 @@ use jetwake::limits::Limits;
 use jetwake::subject::Subject;
 use jetwake::time::Duration;
 use jetwake::wire::{AppendEntry, StreamConfig};
-use jetwake_sim::lone::{Append, Lone, LoneDisk, Message, config};
+use jetwake_sim::internals::lone::{Append, Lone, LoneDisk, Message, config};
 
 pub(crate) const MEMBERS: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -114,7 +114,7 @@ pub(crate) fn follower(records: u64, committed: u64) -> Lone {
 
 /// Starts a member of a group that may have nats-servers as members. It takes no census.
 pub(crate) fn start_shared(config: Config, disk: LoneDisk) -> Lone {
-    Lone::start_with(config, disk, jetwake_sim::lone::shared_setup())
+    Lone::start_with(config, disk, jetwake_sim::internals::lone::shared_setup())
 }
 
 pub(crate) fn shared_member(members: &[&str]) -> Lone {

@@ -8,8 +8,8 @@ use jetwake::command::Report;
 use jetwake::event::{Loss, RecoveryStatus, Request};
 use jetwake::ids::Term;
 use jetwake::wire::{EntryKind, PeerState};
-use jetwake_sim::lone::{Append, Lone, LoneDisk, Message, config};
-use jetwake_sim::setup::stream;
+use jetwake_sim::internals::lone::{Append, Lone, LoneDisk, Message, config};
+use jetwake_sim::internals::setup::stream;
 
 use crate::common::{MEMBERS, lost, wait_out_elections};
 

@@ -6,8 +6,8 @@ use jetwake::event::{Damage, Damaged, Event, Failure, RecoveryStatus, Request};
 use jetwake::ids::{ByteCount, GroupId, Index, PeerId, Sequence, Term};
 use jetwake::subject::Subject;
 use jetwake::wire::{EntryKind, StreamMessageView, VoteRequest};
-use jetwake_sim::lone::{Append, Lone, LoneDisk, config};
-use jetwake_sim::setup::stream;
+use jetwake_sim::internals::lone::{Append, Lone, LoneDisk, config};
+use jetwake_sim::internals::setup::stream;
 
 use crate::common::{MEMBERS, member, member_of, member_without_cache, release_loads};
 use crate::damage::record_of_term_4;

@@ -3,7 +3,7 @@
 use jetwake::command::Role;
 use jetwake::event::Event;
 use jetwake::wire::EntryKind;
-use jetwake_sim::lone::Lone;
+use jetwake_sim::internals::lone::Lone;
 
 use crate::common::{after, follower, millis, peer, seconds, term};
 

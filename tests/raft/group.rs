@@ -12,7 +12,7 @@ use jetwake::status::Health;
 use jetwake::subject::Subject;
 use jetwake::time::{Duration, Time};
 use jetwake::wire::{EntryKind, PeerState};
-use jetwake_sim::lone::{Lone, LoneDisk, config};
+use jetwake_sim::internals::lone::{Lone, LoneDisk, config};
 
 use crate::common::{
     MEMBERS, after, commit, configured_with, json, leader, member_with, millis, plain_member,
@@ -241,7 +241,7 @@ fn a_snapshot_too_large_to_read_is_not_written() {
 fn a_stream_that_others_made_is_asked_for_where_they_say() {
     let sync = Subject::from_static("$JSC.SYNC.abcdefgh");
     let (group, now) = (GroupId(0), Time::ZERO);
-    let mut setup = jetwake_sim::lone::shared_setup();
+    let mut setup = jetwake_sim::internals::lone::shared_setup();
     setup.shared[0].sync = Some(sync.clone());
     let mut node = Node::start(now, config(&MEMBERS, stream()), &setup).expect("it works");
     node.handle(now, Event::Opened { group, disk: Opened::default() });
@@ -256,8 +256,11 @@ fn a_stream_that_others_made_is_asked_for_where_they_say() {
 fn a_stream_of_the_members_own_is_as_its_log_says() {
     for logged in [true, false] {
         let (group, mut now, mut found) = (GroupId(0), Time::ZERO, false);
-        let setup =
-            if logged { jetwake_sim::lone::setup() } else { jetwake_sim::lone::shared_setup() };
+        let setup = if logged {
+            jetwake_sim::internals::lone::setup()
+        } else {
+            jetwake_sim::internals::lone::shared_setup()
+        };
         let mut node = Node::start(now, config(&["n1"], stream()), &setup).expect("it works");
         node.handle(now, Event::Opened { group, disk: Opened::default() });
         while now < Time::ZERO + seconds(20) {

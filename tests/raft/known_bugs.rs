@@ -43,8 +43,8 @@ use jetwake::command::{Answer, Role};
 use jetwake::event::{Request, TermAndVote};
 use jetwake::ids::{ByteCount, GroupId, Index, PeerId, Term};
 use jetwake::subject::Subject;
-use jetwake_sim::lone::{Append, Applied, Lone, LoneDisk, Message};
-use jetwake_sim::workload::quick_timers;
+use jetwake_sim::internals::lone::{Append, Applied, Lone, LoneDisk, Message};
+use jetwake_sim::internals::workload::quick_timers;
 use jetwake_sim::{ClientPlan, Cluster, Setup};
 
 use crate::common::{

@@ -6,8 +6,8 @@ use jetwake::config::{GroupKind, MetaConfig};
 use jetwake::event::{Damage, Damaged, RecoveryStatus, Request};
 use jetwake::ids::{ByteCount, Index, PeerId};
 use jetwake::wire::EntryKind;
-use jetwake_sim::lone::{Append, Lone, LoneDisk, Message, config};
-use jetwake_sim::setup::stream;
+use jetwake_sim::internals::lone::{Append, Lone, LoneDisk, Message, config};
+use jetwake_sim::internals::setup::stream;
 
 use crate::common::{
     json, member_of, release_loads, start_member, wait_out_doubts, wait_out_elections,

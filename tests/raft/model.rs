@@ -7,7 +7,7 @@
 
 use jetwake::time::Duration;
 use jetwake_sim::Machine;
-use jetwake_sim::steps::{GROUP, Life, Step};
+use jetwake_sim::internals::steps::{GROUP, Life, Step};
 use proptest::prelude::*;
 use proptest::test_runner::Config;
 use proptest_state_machine::{ReferenceStateMachine, StateMachineTest, prop_state_machine};

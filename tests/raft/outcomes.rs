@@ -13,8 +13,8 @@ use jetwake::options::Options;
 use jetwake::status::{AwaitedCommand, Health};
 use jetwake::time::{Duration, Time};
 use jetwake::wire::ApiError;
-use jetwake_sim::lone::{Append, GROUP, LoneDisk, config};
-use jetwake_sim::setup::stream;
+use jetwake_sim::internals::lone::{Append, GROUP, LoneDisk, config};
+use jetwake_sim::internals::setup::stream;
 
 use crate::cluster::{Cluster, Hooks};
 use crate::common::plain_member;
@@ -51,7 +51,7 @@ impl Hooks for Mail {
 fn node(at: usize, kind: GroupKind) -> Node {
     let mut config = config(&NAMES, kind);
     config.name = NAMES[at].into();
-    let mut node = Node::start(Time::ZERO, config, &jetwake_sim::lone::setup()).unwrap();
+    let mut node = Node::start(Time::ZERO, config, &jetwake_sim::internals::lone::setup()).unwrap();
     drain(&mut node);
     node
 }

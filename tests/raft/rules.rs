@@ -11,7 +11,7 @@ use jetwake::status::Catchup;
 use jetwake::subject::{self, Subject};
 use jetwake::time::Duration;
 use jetwake::wire::{ConsumerConfig, EntryKind, MessageDelete, StreamConfig, SyncRequest};
-use jetwake_sim::lone::{Append, Lone, LoneDisk, Message, config};
+use jetwake_sim::internals::lone::{Append, Lone, LoneDisk, Message, config};
 
 use crate::common::{
     MEMBERS, after, await_campaign, commit, follower, json, last, lead, leader, member, member_of,

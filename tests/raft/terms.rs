@@ -4,7 +4,7 @@
 use jetwake::command::Role;
 use jetwake::event::{RecoveryStatus, TermAndVote};
 use jetwake::ids::{PeerId, Term};
-use jetwake_sim::lone::{Append, LoneDisk};
+use jetwake_sim::internals::lone::{Append, LoneDisk};
 
 use crate::common::{MEMBERS, after, follower, last, lead, member, refusals, shared_follower};
 

@@ -18,8 +18,8 @@ use jetwake::limits::Limits;
 use jetwake::subject::Subject;
 use jetwake::time::{Duration, Time};
 use jetwake::wire::{AppendEntry, StreamConfig, StreamState};
-use jetwake_sim::lone::{self, Append, Applied, Lone, LoneDisk, Message, Sent};
-use jetwake_sim::records::{self, StreamMessage};
+use jetwake_sim::internals::lone::{self, Append, Applied, Lone, LoneDisk, Message, Sent};
+use jetwake_sim::internals::records::{self, StreamMessage};
 
 const STREAM: &str = "S-R3F-BxW1M5cy";
 const META: &str = "_meta_";

@@ -133,7 +133,8 @@ fn a_repair_that_replaces_lost_messages_needs_no_space() {
 #[test]
 fn a_catchup_waits_until_the_other_streams_of_the_node_are_counted() {
     let Pair { mut one, two, .. } = limited_to(0);
-    let mut config = jetwake_sim::lone::config(&["n2", "n1"], GroupKind::Stream(config()));
+    let mut config =
+        jetwake_sim::internals::lone::config(&["n2", "n1"], GroupKind::Stream(config()));
     config.limits.stored_bytes = ByteCount::new(160 * SIZE);
     let other = StreamConfig::new("T", ["t".to_string()]);
     config.groups.push(GroupConfig { kind: GroupKind::Stream(other), ..config.groups[0].clone() });

@@ -7,7 +7,7 @@ use jetwake::event::{Event, Request};
 use jetwake::ids::{ByteCount, Sequence};
 use jetwake::time::{Duration, Time};
 use jetwake::wire::{GoTime, StreamConfig};
-use jetwake_sim::lone::{Lone, LoneDisk, config};
+use jetwake_sim::internals::lone::{Lone, LoneDisk, config};
 use serde_json::Value;
 
 use crate::rig::{self, ack};

@@ -17,7 +17,7 @@ use jetwake::ids::{GroupId, GroupName, PeerId, RequestId};
 use jetwake::memory::MemoryDisk;
 use jetwake::node::Node;
 use jetwake::time::{Duration, Time};
-use jetwake_sim::network::Subscriptions;
+use jetwake_sim::internals::network::Subscriptions;
 
 /// The points at which a test observes or changes a [`Cluster`].
 pub(crate) trait Hooks: Sized {

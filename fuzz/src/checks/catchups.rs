@@ -325,7 +325,7 @@ impl Serving for Alone<catchup::Leader> {
 pub fn catchup_follower(input: &[u8]) {
     Follower::<Alone<catchup::Follower>>::run(input);
     #[cfg(feature = "simulator")]
-    Follower::<jetwake_sim::lone::Lone>::run(input);
+    Follower::<jetwake_sim::internals::lone::Lone>::run(input);
 }
 
 struct Follower<R> {
@@ -475,7 +475,7 @@ impl<R: Receiving> Follower<R> {
 pub fn catchup_leader(input: &[u8]) {
     Leader::<Alone<catchup::Leader>>::run(input);
     #[cfg(feature = "simulator")]
-    Leader::<jetwake_sim::lone::Lone>::run(input);
+    Leader::<jetwake_sim::internals::lone::Lone>::run(input);
 }
 
 struct Leader<R> {

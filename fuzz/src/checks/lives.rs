@@ -1,6 +1,6 @@
 //! The life of a group of three nodes, with every rule of the simulator checked.
 
-use jetwake_sim::steps::{Life, Step};
+use jetwake_sim::internals::steps::{Life, Step};
 
 /// How many steps of an input are taken; a longer one costs time and shows nothing new.
 const STEPS: usize = 200;

@@ -8,7 +8,7 @@ use jetwake::event::Request;
 use jetwake::ids::{Index, Sequence};
 use jetwake::time::Duration;
 use jetwake::wire::{DiscardPolicy, StreamConfig};
-use jetwake_sim::lone::{Lone, LoneDisk, config};
+use jetwake_sim::internals::lone::{Lone, LoneDisk, config};
 
 use super::draws::Draws;
 
@@ -88,8 +88,11 @@ pub fn publish(input: &[u8]) {
     if settings.validate().is_err() {
         return;
     }
-    let mut node =
-        Lone::start_with(settings.clone(), LoneDisk::default(), jetwake_sim::lone::shared_setup());
+    let mut node = Lone::start_with(
+        settings.clone(),
+        LoneDisk::default(),
+        jetwake_sim::internals::lone::shared_setup(),
+    );
     node.wait(BEGINS);
     for _ in 0..STEPS {
         let Some(step) = draws.byte() else { break };
@@ -114,7 +117,7 @@ fn assert_as_the_log_says(node: &Lone) {
     }
     disk.change(&LogChange::TermAndVote(log.vote().expect("it has led")));
     let mut other =
-        Lone::start_with(node.config().clone(), disk, jetwake_sim::lone::shared_setup());
+        Lone::start_with(node.config().clone(), disk, jetwake_sim::internals::lone::shared_setup());
     // Nothing ends before it is compared: what has ended, the log says.
     other.wait(BEGINS);
     let messages = |node: &Lone| node.disk.store().messages().clone();

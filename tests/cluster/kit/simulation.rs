@@ -8,10 +8,8 @@ use jetwake::ids::Index;
 use jetwake::machine::{DurableMachine, ExportedParts, MachineError, RestoreError};
 use jetwake::machine::{SessionId, Sessions, StateMachine};
 use jetwake::time::Duration;
-use jetwake_sim::Simulation;
-use jetwake_sim::dice::Dice;
-use jetwake_sim::faults::Fault;
 use jetwake_sim::simulation::{DETERMINISTIC, REOPENS, RESTORES};
+use jetwake_sim::{Dice, Fault, Simulation};
 
 use super::adapter::Lines;
 

@@ -7,9 +7,8 @@ use jetwake::event::{ClientEvent, ClientMessage, Event};
 use jetwake::options::{AccountOptions, ClientOptions, Options};
 use jetwake::subject::matches;
 use jetwake::time::{Duration, Time};
-use jetwake_sim::Machine;
-use jetwake_sim::dice::Dice;
-use jetwake_sim::jetstream::server::{Frame, Server};
+use jetwake_sim::internals::jetstream::server::{Frame, Server};
+use jetwake_sim::{Dice, Machine};
 use serde_json::Value;
 
 use super::{Servers, bytes};

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use jetwake::command::{CheckpointUpdate, Report, SnapshotRefusal};
 use jetwake::event::{CheckpointStep, StateMachineEvent};
 use jetwake::ids::Index;
-use jetwake_sim::lone::{Applied, Lone};
+use jetwake_sim::internals::lone::{Applied, Lone};
 
 use crate::common::{MEMBERS, after, last};
 use crate::large_snapshots::{

@@ -14,7 +14,7 @@ use jetwake::config::GroupKind;
 use jetwake::event::CheckpointStep;
 use jetwake::ids::{ByteCount, CheckpointId};
 use jetwake::wire::RaftSnapshot;
-use jetwake_sim::lone::{self, Applied, Lone, LoneDisk};
+use jetwake_sim::internals::lone::{self, Applied, Lone, LoneDisk};
 
 use crate::common::{MEMBERS, after, start_member};
 

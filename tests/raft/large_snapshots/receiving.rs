@@ -7,7 +7,7 @@ use jetwake::ids::{Index, PeerId, Term};
 use jetwake::status::{Cancelled, Catchup};
 use jetwake::subject::Subject;
 use jetwake::wire::{PeerState, RaftSnapshot, SnapshotId, SnapshotTransfer, TransferMessage};
-use jetwake_sim::lone::{Append, Lone, Message};
+use jetwake_sim::internals::lone::{Append, Lone, Message};
 
 use crate::common::{MEMBERS, after, last, release_loads, reported, seconds};
 use crate::large_snapshots::{PART, checkpoint, hear_records, member, on_disk, state, taken};

@@ -6,7 +6,7 @@ use jetwake::event::CheckpointStep;
 use jetwake::ids::{ByteCount, PeerId, Term};
 use jetwake::subject::Subject;
 use jetwake::wire::{AppendResponse, SnapshotId, SnapshotTransfer, TransferMessage};
-use jetwake_sim::lone::{Lone, LoneDisk, Message, Sent};
+use jetwake_sim::internals::lone::{Lone, LoneDisk, Message, Sent};
 
 use crate::common::{refusals, release_loads, reported, seconds, start_member, term};
 use crate::large_snapshots::{PART, checkpoint, hear_records, member, state, with_snapshot};

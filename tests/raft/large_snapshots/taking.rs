@@ -4,7 +4,7 @@ use bytes::Bytes;
 use jetwake::command::{CheckpointUpdate, Report};
 use jetwake::event::{CheckpointStep, Damaged, StateMachineEvent};
 use jetwake::ids::Index;
-use jetwake_sim::lone::{Applied, Lone};
+use jetwake_sim::internals::lone::{Applied, Lone};
 
 use crate::common::{MEMBERS, after, last, release_loads};
 use crate::large_snapshots::{PART, member, on_disk, state, taken, with_snapshot};

@@ -3,7 +3,7 @@
 
 use jetwake::ids::{Index, Term};
 use jetwake::subject::Subject;
-use jetwake_sim::lone::{Append, Lone, Message};
+use jetwake_sim::internals::lone::{Append, Lone, Message};
 
 use crate::common::{after, commit, member, member_that_holds_nothing};
 use crate::nrg::records;

@@ -3,7 +3,7 @@
 use jetwake::command::{Answer, Role};
 use jetwake::event::TermAndVote;
 use jetwake::ids::{Index, PeerId, Term};
-use jetwake_sim::lone::Lone;
+use jetwake_sim::internals::lone::Lone;
 
 use crate::common::{after, await_campaign, member, member_that_holds_nothing, plain_member};
 use crate::nrg::records;

@@ -1,7 +1,7 @@
 //! What a follower keeps of its log, and what it cuts.
 
 use jetwake::ids::{Index, Term};
-use jetwake_sim::lone::{Append, Lone};
+use jetwake_sim::internals::lone::{Append, Lone};
 
 use crate::common::{MEMBERS, after, commit, last, leader, member};
 use crate::nrg::records;

@@ -5,7 +5,7 @@ use jetwake::config::GroupKind;
 use jetwake::event::Request;
 use jetwake::ids::{Index, Term};
 use jetwake::wire::EntryKind;
-use jetwake_sim::lone::{self, Append, Lone, LoneDisk};
+use jetwake_sim::internals::lone::{self, Append, Lone, LoneDisk};
 
 use crate::common::{MEMBERS, after, await_campaign, member, peer, wait_out_elections};
 use crate::nrg::records;

@@ -5,7 +5,7 @@ use jetwake::command::{CheckpointUpdate, Report, SnapshotRefusal};
 use jetwake::event::{CheckpointStep, StateMachineEvent};
 use jetwake::ids::{CheckpointId, Index, LogSize};
 use jetwake::subject::Subject;
-use jetwake_sim::lone::{Append, Applied, Lone};
+use jetwake_sim::internals::lone::{Append, Applied, Lone};
 
 use crate::common::{MEMBERS, after, applied, commit, member, progress, quiet};
 use crate::nrg::records;

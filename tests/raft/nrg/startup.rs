@@ -6,7 +6,7 @@
 
 use jetwake::event::{Loss, RecoveryStatus};
 use jetwake::ids::{Index, Term};
-use jetwake_sim::lone::Lone;
+use jetwake_sim::internals::lone::Lone;
 
 use crate::common::{MEMBERS, after, last, lost, member, wait_out_elections};
 use crate::nrg::records;

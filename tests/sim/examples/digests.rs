@@ -5,8 +5,8 @@
 use core::num::ParseIntError;
 use core::time::Duration;
 
-use jetwake_sim::story::Detail;
-use jetwake_sim::workload::{Options, attempt};
+use jetwake_sim::Detail;
+use jetwake_sim::internals::workload::{Options, attempt};
 
 fn main() -> Result<(), ParseIntError> {
     let seeds = std::env::args().nth(1).map_or(Ok(100), |it| it.parse())?;

@@ -12,7 +12,7 @@ use crate::dice::{Dice, PerMillion};
 use crate::network::Machine;
 
 /// The names of the streams. Each has the subjects that start with its name.
-pub const NAMES: [&str; 3] = ["a", "b", "c"];
+pub(crate) const NAMES: [&str; 3] = ["a", "b", "c"];
 /// The name that is a plain group's in some runs, and that group's kind.
 const PLAIN: &str = "c";
 pub(crate) const KIND: &str = "sim";
@@ -26,6 +26,7 @@ const DAY: i64 = 24 * 3600 * 1_000_000_000;
 /// The behaviour of an administrator.
 #[derive(Clone, Copy, Debug)]
 pub struct AdministrationPlan {
+    /// The number of machines in the cluster.
     pub machines: usize,
     /// The chance that a request for an existing stream deletes it.
     pub removes: PerMillion,

@@ -7,7 +7,7 @@ use jetwake::time::Time;
 
 /// A priority queue. Its heap holds only small keys, so the items never move.
 #[derive(Debug)]
-pub struct Agenda<T> {
+pub(crate) struct Agenda<T> {
     /// The time, the insertion number, and the index in `things`.
     entries: BinaryHeap<Reverse<(Time, u64, usize)>>,
     things: Vec<Option<T>>,
@@ -22,7 +22,7 @@ impl<T> Default for Agenda<T> {
 }
 
 impl<T> Agenda<T> {
-    pub fn put(&mut self, at: Time, due: T) {
+    pub(crate) fn put(&mut self, at: Time, due: T) {
         self.numbered += 1;
         let place = self.free.pop().unwrap_or_else(|| {
             self.things.push(None);
@@ -33,7 +33,7 @@ impl<T> Agenda<T> {
     }
 
     /// Whether any scheduled item satisfies a predicate.
-    pub fn any(&self, mut holds: impl FnMut(&T) -> bool) -> bool {
+    pub(crate) fn any(&self, mut holds: impl FnMut(&T) -> bool) -> bool {
         self.things.iter().flatten().any(&mut holds)
     }
 
@@ -55,11 +55,11 @@ impl<T> Agenda<T> {
         });
     }
 
-    pub fn next_at(&self) -> Option<Time> {
+    pub(crate) fn next_at(&self) -> Option<Time> {
         self.entries.peek().map(|Reverse((at, ..))| *at)
     }
 
-    pub fn take(&mut self) -> Option<(Time, T)> {
+    pub(crate) fn take(&mut self) -> Option<(Time, T)> {
         let Reverse((at, _, place)) = self.entries.pop()?;
         self.free.push(place);
         self.things[place].take().map(|due| (at, due))

@@ -13,7 +13,7 @@ use crate::records::AppendEntry;
 
 /// The group of a stream or a consumer.
 #[derive(Clone, Debug)]
-pub struct Asset {
+pub(crate) struct Asset {
     pub name: GroupName,
     /// The initial members.
     pub founders: Vec<PeerId>,
@@ -24,7 +24,7 @@ pub struct Asset {
 
 /// The existing groups.
 #[derive(Clone, Debug, Default)]
-pub struct Assets {
+pub(crate) struct Assets {
     applied: Index,
     assigned: Assignments,
     /// The group of each stream, and those of its consumers.
@@ -33,7 +33,7 @@ pub struct Assets {
 
 /// The changes that one record makes.
 #[derive(Clone, Debug, Default)]
-pub struct News {
+pub(crate) struct News {
     pub new: Vec<Asset>,
     pub gone: Vec<GroupName>,
     /// The groups whose former members must erase their replicas.
@@ -55,12 +55,12 @@ pub(crate) fn deleted_streams(record: &AppendEntry) -> Vec<GroupName> {
 }
 
 impl Assets {
-    pub const fn applied(&self) -> Index {
+    pub(crate) const fn applied(&self) -> Index {
         self.applied
     }
 
     /// Applies the next record of the meta group's log.
-    pub fn apply(&mut self, record: &AppendEntry) -> News {
+    pub(crate) fn apply(&mut self, record: &AppendEntry) -> News {
         let mut news = News::default();
         self.applied = self.applied.next();
         for op in operations(record) {

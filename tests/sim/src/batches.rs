@@ -56,7 +56,7 @@ pub struct Batch {
 
 /// A batch that a client is sending, with the position of the next message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Gathering {
+pub(crate) struct Gathering {
     pub batch: usize,
     place: usize,
     /// Whether the response to the first message is still awaited. It is fixed when sending starts,
@@ -65,22 +65,22 @@ pub struct Gathering {
 }
 
 impl Gathering {
-    pub const fn from_the_first(batch: usize, waits: bool) -> Self {
+    pub(crate) const fn from_the_first(batch: usize, waits: bool) -> Self {
         Self { batch, place: 1, waits }
     }
 
     /// Notes the response to the first message.
-    pub const fn goes_on(&mut self) {
+    pub(crate) const fn goes_on(&mut self) {
         self.waits = false;
     }
 
     /// Whether the next message must wait for that response.
-    pub const fn waits(&self) -> bool {
+    pub(crate) const fn waits(&self) -> bool {
         self.waits && self.place > 1
     }
 
     /// The position of the next message and whether it commits the batch, or `None` at the end.
-    pub fn next(&mut self, batch: &Batch) -> Option<(usize, bool)> {
+    pub(crate) fn next(&mut self, batch: &Batch) -> Option<(usize, bool)> {
         let count = batch.members.len();
         let last = match batch.course {
             Course::Commits => count,
@@ -100,7 +100,7 @@ impl Gathering {
 
 /// The position of a message in its batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub(crate) struct Place {
     /// The common prefix of the batch's message ids.
     pub batch: Bytes,
     /// The position, starting at 1.
@@ -111,7 +111,7 @@ pub struct Place {
 
 impl Place {
     /// Parses a message id. Returns `None` for a message outside a batch.
-    pub fn of(message_id: &Bytes) -> Option<Self> {
+    pub(crate) fn of(message_id: &Bytes) -> Option<Self> {
         let at = message_id.iter().rposition(|byte| *byte == b'/')?;
         let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u64>().ok();
         let count = number(&message_id[at + 1..])?;
@@ -121,7 +121,7 @@ impl Place {
     }
 
     /// The message id at another position of the same batch.
-    pub fn id_at(&self, place: u64) -> Bytes {
+    pub(crate) fn id_at(&self, place: u64) -> Bytes {
         message_id(&self.batch, place, self.count)
     }
 }
@@ -161,7 +161,7 @@ fn header(message_id: &[u8], batch: &[u8], place: usize, commit: &str) -> Bytes 
 
 /// Draws a batch, and returns its number. `name` is the prefix of its message ids, and `make` draws
 /// each subject and payload.
-pub fn draw(
+pub(crate) fn draw(
     plan: &BatchPlan,
     history: &mut History,
     dice: &mut Dice,

@@ -9,7 +9,7 @@ use crate::setup::Setup;
 
 const SECOND: i64 = 1_000_000_000;
 /// The longest TTL or `max_age`, in seconds, that expires within a run.
-pub const LONGEST: i64 = 20;
+pub(crate) const LONGEST: i64 = 20;
 
 /// The chances that a client uses the optional features of a stream.
 #[derive(Clone, Copy, Debug, Default)]
@@ -43,14 +43,14 @@ impl Demands {
 }
 
 /// Whether a stream can remove messages without a request, or reject them because of a limit.
-pub fn is_bounded(config: &StreamConfig) -> bool {
+pub(crate) fn is_bounded(config: &StreamConfig) -> bool {
     let bounds = [config.max_msgs, config.max_bytes, config.max_age, config.max_msgs_per_subject];
     let headers = config.allow_msg_ttl || config.allow_rollup_hdrs;
     headers || config.max_msg_size > 0 || bounds.iter().any(|bound| *bound > 0)
 }
 
 /// Gives limits to some of the streams.
-pub fn draw(setup: &mut Setup, dice: &mut Dice) {
+pub(crate) fn draw(setup: &mut Setup, dice: &mut Dice) {
     for group in &mut setup.groups {
         let GroupKind::Stream(config) = group else { continue };
         if dice.chance(250_000) {
@@ -81,7 +81,7 @@ fn draw_stream(config: &mut StreamConfig, dice: &mut Dice) {
 }
 
 /// Adapts a client's plan to a stream with limits.
-pub fn draw_client(plan: &mut ClientPlan, config: &StreamConfig, dice: &mut Dice) {
+pub(crate) fn draw_client(plan: &mut ClientPlan, config: &StreamConfig, dice: &mut Dice) {
     if !is_bounded(config) {
         return;
     }

@@ -191,7 +191,12 @@ pub struct Client {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Told {
     /// A stream has stored a message.
-    Acknowledged { sequence: Sequence, duplicate: bool },
+    Acknowledged {
+        /// The message's sequence.
+        sequence: Sequence,
+        /// Whether the stream already had it.
+        duplicate: bool,
+    },
     /// A plain group has committed an entry.
     Committed(Index),
     /// The request succeeded.
@@ -201,9 +206,19 @@ pub enum Told {
     /// A consumer has committed a delivery.
     Delivered(Delivery),
     /// An error, with nats-server's `err_code` and description.
-    Refused { code: u64, text: String },
+    Refused {
+        /// The `err_code`.
+        code: u64,
+        /// The description.
+        text: String,
+    },
     /// The result of a read, and the sequence at which it continues.
-    Messages { messages: Vec<Message>, next: Option<Sequence> },
+    Messages {
+        /// The messages, in sequence order.
+        messages: Vec<Message>,
+        /// `None` at the end of the stream.
+        next: Option<Sequence>,
+    },
     /// An unrecognized response.
     Gibberish(String),
 }

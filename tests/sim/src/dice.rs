@@ -6,7 +6,7 @@ use jetwake::internals::Random;
 use jetwake::time::Duration;
 
 /// A probability in parts per million, which avoids floating point.
-pub type PerMillion = u32;
+pub(crate) type PerMillion = u32;
 
 /// A deterministic random number generator. Each part of the simulator forks its own, so that an
 /// additional draw in one part does not affect the others.

@@ -18,7 +18,6 @@ use jetwake::event::{
 };
 use jetwake::ids::{ByteCount, GroupId, Index, LoadId, Sequence, StoreId, WriteId};
 use jetwake::internals::memory::Buffered;
-use jetwake::memory;
 use jetwake::time::{Duration, Time};
 use smallvec::SmallVec;
 
@@ -26,7 +25,7 @@ use crate::dice::{Dice, PerMillion};
 use crate::log::Log;
 use crate::store::Store;
 
-pub use corruption::{DiskCopy, Lost, Rot};
+pub use corruption::{DiskCopy, Rot};
 pub(crate) use images::Image;
 pub(crate) use mirror::Recovered;
 

@@ -86,6 +86,7 @@ pub enum Fault {
     LeftBehind,
 }
 
+/// Every kind of fault.
 pub const ALL: &[Fault] = &[
     Fault::Crash,
     Fault::CrashAtCommand,
@@ -179,7 +180,7 @@ impl FromStr for Fault {
 
 /// The end of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Relief {
+pub(crate) enum Relief {
     /// Restores every link.
     Links,
     Resume(Machine),
@@ -196,7 +197,7 @@ pub enum Relief {
 
 /// One fault of a run.
 #[derive(Clone, Copy, Debug)]
-pub struct Strike {
+pub(crate) struct Strike {
     /// Its position among the faults of the run, starting at 1.
     pub number: usize,
     /// The time since the start of the run.
@@ -210,14 +211,14 @@ pub struct Strike {
 
 impl Strike {
     /// Injects the fault.
-    pub fn strike(&self, cluster: &mut Cluster) {
+    pub(crate) fn strike(&self, cluster: &mut Cluster) {
         cluster.suffer(self.fault, self.lasts, &mut Dice::new(self.seed));
     }
 }
 
 /// An endless schedule of faults. A shorter run gets a prefix of the same schedule.
 #[derive(Clone, Debug)]
-pub struct FaultPlan {
+pub(crate) struct FaultPlan {
     weights: Vec<(Fault, u64)>,
     between: core::ops::Range<Duration>,
     lasts: core::ops::Range<Duration>,
@@ -228,18 +229,9 @@ pub struct FaultPlan {
 
 impl FaultPlan {
     /// Draws a plan from these kinds of fault. Durations are relative to the election timeout.
-    pub fn drawn(kinds: &[Fault], setup: &Setup, dice: &mut Dice) -> Self {
-        Self::drawn_for(kinds, setup, false, dice)
-    }
-
-    /// Like [`drawn`](Self::drawn). If the cluster `recovers` from any damage, that may coincide with
+    /// If the cluster `recovers` from any damage, that may coincide with
     /// changes of the members.
-    pub(crate) fn drawn_for(
-        kinds: &[Fault],
-        setup: &Setup,
-        recovers: bool,
-        dice: &mut Dice,
-    ) -> Self {
+    pub(crate) fn drawn(kinds: &[Fault], setup: &Setup, recovers: bool, dice: &mut Dice) -> Self {
         let compares = setup.timers.comparison_rest < Timers::default().comparison_rest;
         // The clone keeps this choice from affecting the later ones.
         let falsifies = compares && kinds.contains(&Fault::Falsify) && dice.clone().chance(600_000);
@@ -284,13 +276,13 @@ impl FaultPlan {
     }
 
     /// Whether the plan includes [`Fault::Falsify`].
-    pub fn falsifies(&self) -> bool {
+    pub(crate) fn falsifies(&self) -> bool {
         self.weights.iter().any(|(kind, _)| *kind == Fault::Falsify)
     }
 
     /// Adds [`Fault::LeftBehind`] to some plans, and returns whether it did. Those plans lose
     /// [`Fault::Members`], which could leave a corrupt replica as the only one.
-    pub fn leaves_behind(&mut self, kinds: &[Fault], dice: &mut Dice) -> bool {
+    pub(crate) fn leaves_behind(&mut self, kinds: &[Fault], dice: &mut Dice) -> bool {
         let leaves = kinds.contains(&Fault::LeftBehind)
             && !self.falsifies()
             && (kinds.len() == 1 || dice.chance(400_000));
@@ -305,7 +297,7 @@ impl FaultPlan {
     }
 
     /// The next fault, or `None` if the plan has no kinds.
-    pub fn next_strike(&mut self) -> Option<Strike> {
+    pub(crate) fn next_strike(&mut self) -> Option<Strike> {
         self.at += self.dice.duration(&self.between);
         let total = self.weights.iter().map(|(_, weight)| weight).sum();
         let mut drawn = self.dice.below(total);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 /// A direct-mapped cache with `SLOTS` entries.
 #[derive(Debug)]
-pub struct Known<T, const SLOTS: usize = 2_048>(Vec<Option<(Bytes, T)>>);
+pub(crate) struct Known<T, const SLOTS: usize = 2_048>(Vec<Option<(Bytes, T)>>);
 
 impl<T, const SLOTS: usize> Default for Known<T, SLOTS> {
     fn default() -> Self {
@@ -17,12 +17,16 @@ impl<T, const SLOTS: usize> Default for Known<T, SLOTS> {
 }
 
 impl<T, const SLOTS: usize> Known<T, SLOTS> {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self(Vec::new())
     }
 
     /// Returns the cached value for these bytes, or computes it.
-    pub fn of(&mut self, bytes: &Bytes, compute: impl FnOnce(&Bytes) -> Option<T>) -> Option<&T> {
+    pub(crate) fn of(
+        &mut self,
+        bytes: &Bytes,
+        compute: impl FnOnce(&Bytes) -> Option<T>,
+    ) -> Option<&T> {
         if self.0.is_empty() {
             self.0.resize_with(SLOTS, || None);
         }

@@ -81,7 +81,7 @@ pub(crate) fn clear_cache() {
 }
 
 /// Decodes a record, and digests the fields that must be equal in all its copies.
-pub fn read(record: &Bytes) -> Option<(u64, Rc<AppendEntry>)> {
+pub(crate) fn read(record: &Bytes) -> Option<(u64, Rc<AppendEntry>)> {
     READ.with_borrow_mut(|known| known.of(record, decode).cloned())
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn messages_of(record: &Bytes) -> Vec<records::StreamMessage> {
     normal.filter_map(|(_, it)| records::stream_message(it)).collect()
 }
 
-pub fn digest_of(record: &Bytes) -> Option<u64> {
+pub(crate) fn digest_of(record: &Bytes) -> Option<u64> {
     READ.with_borrow_mut(|known| known.of(record, decode).map(|(digest, _)| *digest))
 }
 

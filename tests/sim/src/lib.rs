@@ -17,122 +17,67 @@
 //! let next = cluster.wait_for_leader(jetwake::ids::GroupId(0));
 //! assert_ne!(leader, next);
 //! ```
-//!
-//! The hidden modules serve jetwake's own tests and the `jetwake sim` command.
 #![forbid(unsafe_code)]
 
-#[doc(hidden)]
-pub mod administration;
-#[doc(hidden)]
-pub mod agenda;
-#[doc(hidden)]
-pub mod assets;
-#[doc(hidden)]
-pub mod batches;
-#[doc(hidden)]
-pub mod bounds;
-#[doc(hidden)]
-pub mod by_index;
+mod administration;
+mod agenda;
+mod assets;
+mod batches;
+mod bounds;
+mod by_index;
 #[cfg(feature = "canaries")]
-#[doc(hidden)]
-pub mod canaries;
-#[doc(hidden)]
-pub mod checkers;
-#[doc(hidden)]
-pub mod client;
-#[doc(hidden)]
-pub mod clock;
-#[doc(hidden)]
-pub mod cluster;
+mod canaries;
+mod checkers;
+mod client;
+mod clock;
+mod cluster;
 pub mod conformance;
-#[doc(hidden)]
-pub mod coverage;
-#[doc(hidden)]
-pub mod deliveries;
-#[doc(hidden)]
-pub mod dice;
-#[doc(hidden)]
-pub mod disk;
-#[doc(hidden)]
-pub mod engine;
-#[doc(hidden)]
-pub mod faults;
-#[doc(hidden)]
-pub mod formation;
+mod coverage;
+mod deliveries;
+mod dice;
+mod disk;
+mod engine;
+mod faults;
+mod formation;
 mod generations;
+mod history;
 #[doc(hidden)]
-pub mod history;
-#[doc(hidden)]
-pub mod jetstream;
-#[doc(hidden)]
-pub mod known;
-#[doc(hidden)]
-pub mod ledger;
-#[doc(hidden)]
-pub mod log;
-#[doc(hidden)]
-pub mod lone;
-#[doc(hidden)]
-pub mod membership;
-#[doc(hidden)]
-pub mod network;
-#[doc(hidden)]
-pub mod numbers;
-#[doc(hidden)]
-pub mod pairs;
-#[doc(hidden)]
-pub mod plain;
-#[doc(hidden)]
-pub mod process;
-#[doc(hidden)]
-pub mod record;
-#[doc(hidden)]
-pub mod records;
-#[doc(hidden)]
-pub mod reference;
-#[doc(hidden)]
-pub mod report;
-#[doc(hidden)]
-pub mod script;
-#[doc(hidden)]
-pub mod setup;
-#[doc(hidden)]
-pub mod shrink;
+pub mod internals;
+mod jetstream;
+mod known;
+mod ledger;
+mod log;
+mod lone;
+mod membership;
+mod network;
+mod numbers;
+mod pairs;
+mod plain;
+mod process;
+mod record;
+mod records;
+mod reference;
+mod report;
+mod script;
+mod setup;
+mod shrink;
 pub mod simulation;
-#[doc(hidden)]
-pub mod steps;
-#[doc(hidden)]
-pub mod store;
-#[doc(hidden)]
-pub mod story;
-#[doc(hidden)]
-pub mod trace;
-#[doc(hidden)]
-pub mod wording;
-#[doc(hidden)]
-pub mod workload;
+mod steps;
+mod store;
+mod story;
+mod trace;
+mod wording;
+mod workload;
 
-#[doc(inline)]
 pub use checkers::Violation;
-#[doc(inline)]
 pub use client::ClientPlan;
-#[doc(inline)]
 pub use cluster::Cluster;
-#[doc(inline)]
 pub use coverage::Coverage;
-#[doc(inline)]
 pub use dice::Dice;
-#[doc(inline)]
 pub use disk::DiskConditions;
-#[doc(inline)]
 pub use faults::Fault;
-#[doc(inline)]
 pub use membership::Change;
-#[doc(inline)]
 pub use network::{Machine, NetworkConditions};
-#[doc(inline)]
 pub use setup::Setup;
-#[doc(inline)]
 pub use simulation::Simulation;
-#[doc(inline)]
 pub use story::Detail;

@@ -12,7 +12,7 @@ use jetwake::memory;
 
 use crate::ledger;
 
-pub use jetwake::memory::Snapshot as SnapshotFile;
+pub(crate) use jetwake::memory::Snapshot as SnapshotFile;
 
 /// The contents of a log, and its corruption.
 #[derive(Clone, Debug, Default)]

@@ -5,7 +5,7 @@
 //! holds them. A violation of the contract of commands panics.
 //!
 //! ```
-//! use jetwake_sim::lone::{Append, Lone};
+//! use jetwake_sim::internals::lone::{Append, Lone};
 //! let mut node = Lone::plain(&["n1", "n2", "n3"]);
 //! node.hear(&Append::by("n2", 1).entry("a"));
 //! assert_eq!(node.acks(), [(1, 1)]);
@@ -77,11 +77,30 @@ pub struct Lone {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Applied {
     /// The normal entries of a record.
-    Entries { index: Index, entries: Vec<Bytes> },
+    Entries {
+        /// The record.
+        index: Index,
+        /// Its entries.
+        entries: Vec<Bytes>,
+    },
     /// A snapshot from a leader, or the node's own after a restart.
-    Snapshot { index: Index, data: Bytes },
+    Snapshot {
+        /// The last record that it covers.
+        index: Index,
+        /// The state.
+        data: Bytes,
+    },
     /// A part of such a snapshot.
-    Part { index: Index, offset: u64, data: Bytes, last: bool },
+    Part {
+        /// The last record that the snapshot covers.
+        index: Index,
+        /// The part's position in the state.
+        offset: u64,
+        /// Its bytes.
+        data: Bytes,
+        /// Whether it ends the snapshot.
+        last: bool,
+    },
 }
 
 /// The configuration of a node with one group. The node is the first of the members.
@@ -343,26 +362,32 @@ impl Lone {
         }
     }
 
+    /// The node's time.
     pub const fn now(&self) -> Time {
         self.now
     }
 
+    /// The status of the group.
     pub fn status(&self) -> Status {
         self.node.status(GROUP).expect("a lone node has one group")
     }
 
+    /// The health of the group.
     pub fn health(&self) -> Health {
         self.node.health(GROUP, self.now).expect("a lone node has one group")
     }
 
+    /// The node itself.
     pub const fn node(&self) -> &Node {
         &self.node
     }
 
+    /// The node's configuration.
     pub const fn config(&self) -> &Config {
         &self.config
     }
 
+    /// The node's peer id.
     pub fn me(&self) -> PeerId {
         PeerId::from_name(&self.config.name)
     }
@@ -481,6 +506,7 @@ impl Lone {
 
 /// Clients and the state machine.
 impl Lone {
+    /// Sends a request to the group.
     pub fn request(&mut self, request: Request) -> RequestId {
         self.requests += 1;
         let id = RequestId::new(self.requests);
@@ -494,6 +520,7 @@ impl Lone {
         self.request(Request::Publish { subject, header, payload })
     }
 
+    /// The answer to a request, once the node has given it.
     pub fn answer_to(&self, id: RequestId) -> Option<&Answer> {
         self.answers.get(&id)
     }
@@ -504,6 +531,7 @@ impl Lone {
         self.handle(Event::SnapshotTaken { group: GROUP, index, data });
     }
 
+    /// Passes an event of the state machine to the node.
     pub fn machine_says(&mut self, says: StateMachineEvent) {
         self.handle(Event::Machine { group: GROUP, says });
     }
@@ -636,7 +664,7 @@ impl Lone {
 }
 
 /// The inbox of a simulated peer.
-pub fn replies_of(peer: PeerId) -> Subject {
+pub(crate) fn replies_of(peer: PeerId) -> Subject {
     Subject::from(format!("$NRG.R.{peer}"))
 }
 

@@ -336,7 +336,7 @@ impl Subscriptions {
 }
 
 /// Whether a subject is valid for sending: tokens of visible ASCII characters, without wildcards.
-pub fn is_literal(subject: &[u8]) -> bool {
+pub(crate) fn is_literal(subject: &[u8]) -> bool {
     let (Some((first, rest)), Some(last)) = (subject.split_first(), subject.last()) else {
         return false;
     };

@@ -70,6 +70,7 @@ pub struct Member {
 }
 
 impl Member {
+    /// Wraps a node, whose groups then have the global ids of `numbers`.
     pub fn new(node: Node, numbers: Numbers) -> Self {
         let fixed = node.config().groups.len() as u32;
         Self {
@@ -87,6 +88,7 @@ impl Member {
         if group.0 < self.fixed { group } else { self.own.get(&group).copied().unwrap_or(UNUSED) }
     }
 
+    /// Passes an event with global ids to the node.
     pub fn handle(&mut self, now: Time, mut event: Event) {
         if let Event::Opened { group, .. }
         | Event::Request { group, .. }
@@ -109,6 +111,7 @@ impl Member {
         self.node.handle(now, event);
     }
 
+    /// The node's next command, with global ids.
     pub fn poll(&mut self) -> Option<Command> {
         let mut command = self.node.poll()?;
         if let Command::OpenGroup { group, name, .. } = &mut command {
@@ -148,30 +151,37 @@ impl Member {
         Some(command)
     }
 
+    /// As `Node::work`.
     pub fn work(&self) -> jetwake::status::Work {
         self.node.work()
     }
 
+    /// As `Node::deadline`.
     pub fn deadline(&self) -> Option<(Time, Wake)> {
         self.node.deadline()
     }
 
+    /// The status of the group with this global id.
     pub fn status(&self, group: GroupId) -> Option<Status> {
         self.node.status(self.own(group))
     }
 
+    /// Its last applied record.
     pub fn applied(&self, group: GroupId) -> Option<Index> {
         self.node.applied(self.own(group))
     }
 
+    /// Its health.
     pub fn health(&self, group: GroupId, now: Time) -> Option<Health> {
         self.node.health(self.own(group), now)
     }
 
+    /// Its consumer, if it is a consumer's group.
     pub fn consumer(&self, group: GroupId) -> Option<&Consumer> {
         self.node.consumer(self.own(group))
     }
 
+    /// As `Node::check_invariants`.
     pub fn check_invariants(&self) -> Result<(), InvariantViolation> {
         self.node.check_invariants()
     }
@@ -180,10 +190,12 @@ impl Member {
         self.node.reached_storage_limit()
     }
 
+    /// As `Node::catchup_bytes`.
     pub const fn catchup_bytes(&self) -> u64 {
         self.node.catchup_bytes()
     }
 
+    /// As `Node::assignments`.
     pub fn assignments(&self) -> Option<&Assignments> {
         self.node.assignments()
     }

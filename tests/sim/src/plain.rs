@@ -12,7 +12,7 @@ use crate::known::Known;
 use crate::records::{self, INCARNATION_SHIFT, MessageId};
 
 /// The digest of each entry by its message id, in the order of their first application.
-pub type Entries = IndexMap<MessageId, u64, FxBuildHasher>;
+pub(crate) type Entries = IndexMap<MessageId, u64, FxBuildHasher>;
 
 /// The state of a plain group. A crash loses it, and the node then applies the log again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

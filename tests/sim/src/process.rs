@@ -79,9 +79,11 @@ pub struct Doom {
 /// A crash at a rare kind of log change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangeDoom {
+    /// The change at which the process crashes.
     pub change: RareChange,
     /// Whether the process crashes before the change is issued, instead of after it.
     pub before: bool,
+    /// The time until it restarts.
     pub downtime: Duration,
 }
 
@@ -90,8 +92,11 @@ pub struct ChangeDoom {
 pub enum RareChange {
     /// Any change except an append, a vote or a snapshot part.
     Any,
+    /// The removal of the log's end.
     Truncation,
+    /// The removal of its beginning.
     Compaction,
+    /// The removal of all records.
     Reset,
     /// A snapshot, whether the node's own or a leader's.
     Snapshot,

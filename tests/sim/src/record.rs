@@ -11,9 +11,9 @@ use crate::story::Detail;
 use crate::wording::Said;
 
 /// The reason for missing a message whose receiver is down.
-pub const DOWN: &str = "being down";
+pub(crate) const DOWN: &str = "being down";
 /// The reason for missing a message whose receiver has unsubscribed.
-pub const DEAF: &str = "having unsubscribed";
+pub(crate) const DEAF: &str = "having unsubscribed";
 
 /// An entry of the event log.
 #[derive(Clone, Debug, PartialEq, Eq)]

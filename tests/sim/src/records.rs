@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 pub(crate) const INCARNATION_SHIFT: u32 = 40;
 
 /// A copy of a message id. A slice would keep the whole message in memory.
-pub type MessageId = SmallVec<u8, 24>;
+pub(crate) type MessageId = SmallVec<u8, 24>;
 
 /// An append entry, as it is sent and as it is stored in a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,11 +41,16 @@ impl AppendEntry {
     }
 }
 
+/// The response to an append entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppendResponse {
+    /// The sender's term.
     pub term: Term,
+    /// The record that it concerns.
     pub index: Index,
+    /// The sender.
     pub peer: Option<PeerId>,
+    /// Whether the sender has that record.
     pub success: bool,
 }
 
@@ -58,7 +63,7 @@ pub struct VoteRequest {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct VoteResponse {
+pub(crate) struct VoteResponse {
     pub term: Term,
     pub peer: Option<PeerId>,
     pub granted: bool,
@@ -72,8 +77,11 @@ pub struct StreamMessage {
     pub sequence: Sequence,
     /// Nanoseconds since the epoch.
     pub timestamp: i64,
+    /// The subject.
     pub subject: Bytes,
+    /// The header block, or empty.
     pub header: Bytes,
+    /// The body.
     pub payload: Bytes,
 }
 
@@ -108,17 +116,17 @@ impl StreamMessage {
 }
 
 /// The `Nats-Msg-Id` of a header block.
-pub fn message_id(header: &Bytes) -> Option<Bytes> {
+pub(crate) fn message_id(header: &Bytes) -> Option<Bytes> {
     header_value(header, b"\r\nNats-Msg-Id:")
 }
 
 /// The `Nats-TTL` of a header block.
-pub fn time_to_live(header: &Bytes) -> Option<Bytes> {
+pub(crate) fn time_to_live(header: &Bytes) -> Option<Bytes> {
     header_value(header, b"\r\nNats-TTL:")
 }
 
 /// The `Nats-Rollup` of a header block.
-pub fn rollup(header: &Bytes) -> Option<Bytes> {
+pub(crate) fn rollup(header: &Bytes) -> Option<Bytes> {
     header_value(header, b"\r\nNats-Rollup:")
 }
 
@@ -144,7 +152,7 @@ pub(crate) fn without_request_info(header: Bytes) -> Bytes {
 }
 
 /// Whether this is the header of a subject delete marker.
-pub fn is_marker(header: &Bytes) -> bool {
+pub(crate) fn is_marker(header: &Bytes) -> bool {
     header_value(header, b"\r\nNats-Marker-Reason:").is_some()
 }
 
@@ -171,7 +179,7 @@ pub(crate) fn at_place(block: &Bytes, place: &Place) -> Option<Bytes> {
 }
 
 /// The message id in an entry: that of a stream's message, or else the entry's first line.
-pub fn entry_id(data: &Bytes) -> Option<MessageId> {
+pub(crate) fn entry_id(data: &Bytes) -> Option<MessageId> {
     match stream_message(data) {
         Some(message) => message.message_id().map(|id| MessageId::from(&id[..])),
         None => {
@@ -237,6 +245,7 @@ impl<'a> Cursor<'a> {
     }
 }
 
+/// Decodes an append entry.
 pub fn append_entry(bytes: &Bytes) -> Option<AppendEntry> {
     let mut cursor = Cursor::new(bytes);
     let leader = cursor.peer()?;
@@ -254,6 +263,7 @@ pub fn append_entry(bytes: &Bytes) -> Option<AppendEntry> {
     Some(AppendEntry { leader, term, commit, previous_term, previous_index, entries })
 }
 
+/// Decodes the response to an append entry.
 pub fn append_response(bytes: &Bytes) -> Option<AppendResponse> {
     let mut cursor = Cursor::new(bytes);
     let response = AppendResponse {
@@ -265,6 +275,7 @@ pub fn append_response(bytes: &Bytes) -> Option<AppendResponse> {
     (cursor.at == bytes.len()).then_some(response)
 }
 
+/// Decodes a vote request.
 pub fn vote_request(bytes: &Bytes) -> Option<VoteRequest> {
     let mut cursor = Cursor::new(bytes);
     let request = VoteRequest {
@@ -276,7 +287,7 @@ pub fn vote_request(bytes: &Bytes) -> Option<VoteRequest> {
     (cursor.at == bytes.len()).then_some(request)
 }
 
-pub fn vote_response(bytes: &Bytes) -> Option<VoteResponse> {
+pub(crate) fn vote_response(bytes: &Bytes) -> Option<VoteResponse> {
     let mut cursor = Cursor::new(bytes);
     let term = Term::new(cursor.number()?);
     let peer = cursor.peer()?;
@@ -286,7 +297,7 @@ pub fn vote_response(bytes: &Bytes) -> Option<VoteResponse> {
 }
 
 /// The peer state in a snapshot file, which follows the term and the index.
-pub fn peer_state_of_snapshot(file: &Bytes) -> Option<Bytes> {
+pub(crate) fn peer_state_of_snapshot(file: &Bytes) -> Option<Bytes> {
     let mut cursor = Cursor::new(file);
     let (_term, _index) = (cursor.number()?, cursor.number()?);
     let length = cursor.long()?;
@@ -311,7 +322,7 @@ pub fn stream_message(record: &Bytes) -> Option<StreamMessage> {
 
 /// Decodes an entry of a batch: the batch's id, the message's position, and whether it commits the
 /// batch.
-pub fn batch_part(entry: &Bytes) -> Option<(Bytes, u64, bool)> {
+pub(crate) fn batch_part(entry: &Bytes) -> Option<(Bytes, u64, bool)> {
     let mut cursor = Cursor::new(entry);
     let commits = match cursor.byte()? {
         16 => false,

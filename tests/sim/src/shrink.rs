@@ -7,7 +7,7 @@ use jetwake::time::{Duration, Time};
 
 use crate::checkers::Violation;
 use crate::story::Detail;
-use crate::workload::{Groups, Options, Outcome, attempt};
+use crate::workload::{Groups, Options, Outcome};
 
 /// A smaller run that violates the same rule.
 #[derive(Clone, Debug)]
@@ -30,11 +30,7 @@ struct Search<'a> {
 }
 
 /// Searches for a smaller run that violates the same rule as `outcome`, in at most `most` tries.
-pub fn shrink(outcome: &Outcome, options: &Options, most: usize) -> Shrunk {
-    shrink_with(outcome, options, most, &|options, detail| attempt(outcome.seed, options, detail))
-}
-
-/// Like [`shrink`], with a function that runs the seed.
+/// `attempt` runs the seed.
 pub fn shrink_with(
     outcome: &Outcome,
     options: &Options,

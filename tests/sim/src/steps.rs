@@ -25,31 +25,40 @@ pub const GROUP: GroupId = GroupId(0);
 const NOT_LEADER: u64 = 10_009;
 const BUSY: u64 = 10_023;
 
+/// One action on a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Advances time.
     Pass(Duration),
+    /// Proposes an entry at this machine.
     Propose(Machine),
     /// Proposes an entry at the leader, if there is one.
     ProposeToLeader,
+    /// Crashes a process.
     Crash(Machine),
     /// Crashes a process after this many more commands, and restarts it soon.
     CrashAfter(Machine, u32),
+    /// Restarts a process.
     Restart(Machine),
+    /// Pauses a process.
     Pause(Machine),
+    /// Lets a paused process continue.
     Resume(Machine),
     /// Cuts the link from the first machine to the second.
     Cut(Machine, Machine),
+    /// Cuts all links of a machine.
     Isolate(Machine),
     /// Restores every link.
     Mend,
     /// Transfers leadership to this machine, or to any.
     HandOver(Option<Machine>),
+    /// Has a machine take a snapshot.
     Snapshot(Machine),
     /// Fails the next log write of a machine.
     FailWrite(Machine),
     /// Multiplies the duration of a disk's operations.
     Slow(Machine, u32),
+    /// Steps a machine's clock.
     JumpClock(Machine, Duration),
 }
 
@@ -97,6 +106,7 @@ pub struct Proposal {
 /// A cluster that is driven by [`Step`]s.
 #[derive(Debug)]
 pub struct Life {
+    /// The cluster.
     pub cluster: Cluster,
     machines: usize,
     proposals: Vec<Proposal>,
@@ -116,6 +126,7 @@ impl Life {
         Self { cluster: Cluster::new(seed, setup), machines, proposals: Vec::new() }
     }
 
+    /// The number of machines.
     pub const fn machines(&self) -> usize {
         self.machines
     }

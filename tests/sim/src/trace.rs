@@ -11,14 +11,14 @@ use crate::network::Machine;
 
 /// The digest of a run: equal for two runs that agree in every event, command and time.
 #[derive(Debug, Default)]
-pub struct TraceDigest {
+pub(crate) struct TraceDigest {
     hasher: SipHasher13,
     buffer: Vec<u8>,
 }
 
 impl TraceDigest {
     /// Adds an event or a command.
-    pub fn add(&mut self, at: Time, machine: Machine, what: &impl Serialize) {
+    pub(crate) fn add(&mut self, at: Time, machine: Machine, what: &impl Serialize) {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.clear();
         buffer.extend(at.as_nanos().to_le_bytes());
@@ -29,12 +29,12 @@ impl TraceDigest {
         self.buffer = buffer;
     }
 
-    pub fn value(&self) -> u64 {
+    pub(crate) fn value(&self) -> u64 {
         self.hasher.finish()
     }
 }
 
 /// A digest of bytes, for checkers that compare records.
-pub fn digest(parts: &[&[u8]]) -> u64 {
+pub(crate) fn digest(parts: &[&[u8]]) -> u64 {
     parts.iter().fold(0, |before, part| XxHash3_64::oneshot_with_seed(before, part))
 }

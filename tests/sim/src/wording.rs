@@ -65,7 +65,12 @@ pub struct Said {
 
 /// Describes a message. `asks` says whether it has a reply subject. `heard_in` is the receiver's
 /// term, if known.
-pub fn message(subject: &Subject, payload: &Bytes, asks: bool, heard_in: Option<Term>) -> Said {
+pub(crate) fn message(
+    subject: &Subject,
+    payload: &Bytes,
+    asks: bool,
+    heard_in: Option<Term>,
+) -> Said {
     let said = match SubjectKind::borrowed(subject) {
         _ if Resend::is_one(payload) => Resend::decode(payload).ok().map(|it| Said {
             kind: MessageKind::Other,
@@ -304,7 +309,7 @@ pub(crate) fn panic(panic: &(dyn Any + Send)) -> String {
 }
 
 /// Formats an index and its term.
-pub fn position(index: Index, term: Term) -> String {
+pub(crate) fn position(index: Index, term: Term) -> String {
     if index == Index::ZERO { "0".into() } else { format!("{index}@{term}") }
 }
 
@@ -364,7 +369,7 @@ fn normal_entry(data: &Bytes) -> String {
 }
 
 /// Quotes the start of the first line of a payload.
-pub fn text(bytes: &[u8]) -> String {
+pub(crate) fn text(bytes: &[u8]) -> String {
     let bytes = bytes.split(|byte| *byte == b'\n').next().unwrap_or_default();
     match bytes.get(..TEXT) {
         Some(start) if bytes.len() > TEXT => format!("\"{}...\"", start.escape_ascii()),
@@ -373,7 +378,7 @@ pub fn text(bytes: &[u8]) -> String {
 }
 
 /// Describes a record in a log.
-pub fn record(index: Index, record: &Bytes) -> String {
+pub(crate) fn record(index: Index, record: &Bytes) -> String {
     match AppendEntry::decode(record) {
         Ok(entry) => format!("{} {}", position(index, entry.term), entries(&entry)),
         Err(_) => format!("{index}, which is no record"),
@@ -381,7 +386,7 @@ pub fn record(index: Index, record: &Bytes) -> String {
 }
 
 /// Describes a log change, as the object of "writes".
-pub fn log_change(change: &LogChange) -> String {
+pub(crate) fn log_change(change: &LogChange) -> String {
     match change {
         LogChange::Append { index, record: bytes } => record(*index, bytes),
         LogChange::Truncate { last } => format!("a truncation: the log ends at {last}"),
@@ -410,7 +415,7 @@ pub fn log_change(change: &LogChange) -> String {
 }
 
 /// Describes a durable log change briefly.
-pub fn durable(change: &LogChange) -> String {
+pub(crate) fn durable(change: &LogChange) -> String {
     match change {
         LogChange::Append { index, .. } => format!("{index}"),
         LogChange::Truncate { last } => format!("the truncation to {last}"),
@@ -431,7 +436,7 @@ pub fn durable(change: &LogChange) -> String {
 }
 
 /// Describes a store change, or returns `None` if it only moves the mark.
-pub fn store_change(change: &StoreChange, mark: &StoreMark) -> Option<String> {
+pub(crate) fn store_change(change: &StoreChange, mark: &StoreMark) -> Option<String> {
     match change {
         StoreChange::Messages { block, places } => {
             let told = places.iter().map(|place| {
@@ -466,7 +471,7 @@ pub fn store_change(change: &StoreChange, mark: &StoreMark) -> Option<String> {
 }
 
 /// Describes a report that has no [`Kind`](crate::record::Kind) of its own.
-pub fn report(report: &Report) -> String {
+pub(crate) fn report(report: &Report) -> String {
     match report {
         Report::Opened { covered: Index::ZERO, last: Index::ZERO } => "reads an empty disk".into(),
         Report::Opened { covered: Index::ZERO, last } => format!("reads its disk: a log to {last}"),
@@ -496,7 +501,7 @@ pub fn report(report: &Report) -> String {
 }
 
 /// Describes a client's request.
-pub fn request(request: &Request) -> String {
+pub(crate) fn request(request: &Request) -> String {
     let filter = |filter: &Bytes| {
         if filter.is_empty() { String::new() } else { format!(" {}", filter.escape_ascii()) }
     };
@@ -516,7 +521,7 @@ pub fn request(request: &Request) -> String {
 }
 
 /// Describes a response.
-pub fn told(told: &Told) -> String {
+pub(crate) fn told(told: &Told) -> String {
     match told {
         Told::Acknowledged { sequence, duplicate: true } => {
             format!("a duplicate of message {sequence}")

@@ -80,6 +80,7 @@ pub struct Options {
     pub faults: Vec<Fault>,
     /// The numbers of the faults to inject, or `None` for all.
     pub strikes: Option<Vec<usize>>,
+    /// The groups to run.
     pub groups: Groups,
     /// Whether to compute a digest of all events and commands, which takes a third of the time.
     pub digest: bool,
@@ -91,7 +92,9 @@ pub struct Options {
 /// The groups of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Groups {
+    /// One plain group.
     Plain,
+    /// One stream.
     Stream,
     /// One to four plain groups or streams. Three runs in twenty have a meta group instead, and one
     /// in six has JetStream clients.
@@ -141,15 +144,19 @@ impl Default for Options {
 /// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
+    /// The run's seed.
     pub seed: u64,
     /// The number of events that the nodes handled.
     pub events: u64,
     /// The simulated time.
     pub simulated: Duration,
+    /// The rules that it has broken.
     pub violations: Vec<Violation>,
+    /// The faults and states that it has reached.
     pub coverage: Coverage,
     /// The digest of all events and commands. Requires [`Options::digest`].
     pub trace: u64,
+    /// The number of machines.
     pub machines: usize,
     /// The numbers of the injected faults.
     pub strikes: Vec<usize>,
@@ -230,7 +237,7 @@ pub(crate) fn attempt_with(
         None => Driver::draw(&mut setup, engine, of_driver),
     };
     let recovers = driver.recovers();
-    let mut plan = FaultPlan::drawn_for(&kinds, &setup, recovers, &mut dice);
+    let mut plan = FaultPlan::drawn(&kinds, &setup, recovers, &mut dice);
     if plan.leaves_behind(&kinds, &mut Dice::new(seed.rotate_left(16))) {
         // Applying then waits for the slow store after every message.
         setup.limits.store_in_flight = ByteCount::new(1);
@@ -306,7 +313,7 @@ fn attempt_with_clients(
     limit_long_runs(&mut setup, options.time);
     (setup.detail, setup.digest) = (detail, options.digest);
     let driver = Driver::draw(&mut setup, engine, Dice::new(seed ^ DRIVER));
-    let mut plan = FaultPlan::drawn_for(&options.faults, &setup, driver.recovers(), &mut dice);
+    let mut plan = FaultPlan::drawn(&options.faults, &setup, driver.recovers(), &mut dice);
     // It displaces most other faults, so fewer runs have it than elsewhere.
     if options.faults.len() == 1 || dice.chance(300_000) {
         plan.leaves_behind(&options.faults, &mut dice);

@@ -3,7 +3,7 @@
 
 use jetwake::ids::{ByteCount, GroupId};
 use jetwake::time::Duration;
-use jetwake_sim::workload::quick_timers;
+use jetwake_sim::internals::workload::quick_timers;
 use jetwake_sim::{ClientPlan, Cluster, NetworkConditions, Setup};
 
 const GROUP: GroupId = GroupId(0);

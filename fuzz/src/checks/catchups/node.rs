@@ -1,7 +1,7 @@
 //! A whole node as the replica under test.
 
 use jetwake::event::Request;
-use jetwake_sim::lone::{Append, Lone, LoneDisk, Message};
+use jetwake_sim::internals::lone::{Append, Lone, LoneDisk, Message};
 
 use super::*;
 
@@ -35,8 +35,11 @@ impl Replica for Lone {
 
 impl Receiving for Lone {
     fn follow(settings: Config) -> Self {
-        let mut node =
-            Self::start_with(settings, LoneDisk::default(), jetwake_sim::lone::shared_setup());
+        let mut node = Self::start_with(
+            settings,
+            LoneDisk::default(),
+            jetwake_sim::internals::lone::shared_setup(),
+        );
         let leader = Append::by("n2", 1).after(1, COVERED).commit(COVERED);
         node.hear(&leader);
         node.feed(&leader.snapshot(snapshot().state.to_bytes(), &MEMBERS));
@@ -53,8 +56,11 @@ impl Receiving for Lone {
 
 impl Serving for Lone {
     fn lead(settings: Config) -> Self {
-        let mut node =
-            Self::start_with(settings, LoneDisk::default(), jetwake_sim::lone::shared_setup());
+        let mut node = Self::start_with(
+            settings,
+            LoneDisk::default(),
+            jetwake_sim::internals::lone::shared_setup(),
+        );
         node.elect(&["n2"]);
         node
     }

@@ -16,14 +16,15 @@ use anyhow::{Context, anyhow};
 use clap::{Args, ValueEnum};
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use jetwake::time::Time;
-use jetwake_sim::coverage::{Coverage, STATES};
-use jetwake_sim::engine::StartEngine;
-use jetwake_sim::faults::{self, Fault};
-use jetwake_sim::jetstream;
-use jetwake_sim::report::Report;
-use jetwake_sim::shrink::shrink_with;
-use jetwake_sim::story::Detail;
-use jetwake_sim::workload::{Groups, Options, Outcome, attempt_jetstream_on, attempt_on};
+use jetwake_sim::internals::coverage::STATES;
+use jetwake_sim::internals::engine::StartEngine;
+use jetwake_sim::internals::report::Report;
+use jetwake_sim::internals::shrink::shrink_with;
+use jetwake_sim::internals::workload::{
+    Groups, Options, Outcome, attempt_jetstream_on, attempt_on,
+};
+use jetwake_sim::internals::{faults, jetstream};
+use jetwake_sim::{Coverage, Detail, Fault};
 use tracing::subscriber::NoSubscriber;
 
 use super::signals::stop_signal;
@@ -215,7 +216,7 @@ impl Shape {
             _ => STATES.to_vec(),
         };
         if self.disk != Disk::Model {
-            states.extend(jetwake_sim::engine::STATES);
+            states.extend(jetwake_sim::internals::engine::STATES);
         }
         states.sort_unstable();
         states.dedup();
@@ -644,7 +645,7 @@ fn explain(
 /// The fallback for builds without the `canaries` feature.
 #[cfg(not(feature = "canaries"))]
 mod canaries {
-    use jetwake_sim::workload::Options;
+    use jetwake_sim::internals::workload::Options;
 
     use super::Failure;
 

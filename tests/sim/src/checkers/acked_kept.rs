@@ -10,11 +10,15 @@ use crate::network::Machine;
 use crate::records::{self, StreamMessage};
 
 /// The messages of one replica, by sequence.
-pub type Contents = BTreeMap<Sequence, StreamMessage>;
+pub(crate) type Contents = BTreeMap<Sequence, StreamMessage>;
 
 /// Checks a replica against the responses to clients, and describes the first message that is
 /// missing, changed or not removed.
-pub fn check(machine: Machine, contents: &Contents, history: &History) -> Result<(), String> {
+pub(crate) fn check(
+    machine: Machine,
+    contents: &Contents,
+    history: &History,
+) -> Result<(), String> {
     for (number, sequence) in history.acknowledged() {
         let Some(publication) = history.publications().get(number) else { continue };
         let id = publication.id.escape_ascii();

@@ -11,7 +11,7 @@ use crate::reference::Reference;
 use crate::store::Store;
 
 /// Compares a replica's store with the reference model, and describes the first difference.
-pub fn check(machine: Machine, store: &Store, reference: &Reference) -> Result<(), String> {
+pub(crate) fn check(machine: Machine, store: &Store, reference: &Reference) -> Result<(), String> {
     let (held, expected) = (store.messages(), reference.messages());
     for (sequence, message) in expected {
         let id = message.id.escape_ascii();
@@ -50,7 +50,11 @@ pub(crate) fn check_read(
 
 /// Compares the last sequence that a replica reports with the model's. It includes messages that
 /// were never stored, because the record that added them also removed them.
-pub fn check_last(machine: Machine, state: &Value, reference: &Reference) -> Result<(), String> {
+pub(crate) fn check_last(
+    machine: Machine,
+    state: &Value,
+    reference: &Reference,
+) -> Result<(), String> {
     let (said, last) = (state["last_seq"].as_u64(), reference.last());
     if said == Some(last.get()) {
         Ok(())

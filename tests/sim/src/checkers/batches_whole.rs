@@ -18,11 +18,11 @@ use crate::network::Machine;
 use crate::records;
 
 /// The ids of the messages that are present, by sequence.
-pub type Ids = BTreeMap<Sequence, Bytes>;
+pub(crate) type Ids = BTreeMap<Sequence, Bytes>;
 
 /// Checks that no batch is partly present. `known` is the range for which `ids` is complete. `gone`
 /// says whether the message with a sequence and id may have been removed.
-pub fn check(
+pub(crate) fn check(
     ids: &Ids,
     known: &RangeInclusive<Sequence>,
     gone: impl Fn(Sequence, &Bytes) -> bool,

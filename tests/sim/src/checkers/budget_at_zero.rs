@@ -7,7 +7,7 @@ use crate::network::Machine;
 
 /// Checks a node's bytes in flight. One catchup may exceed the budget by what it reads and sends at
 /// once.
-pub fn check(machine: Machine, in_flight: u64, limits: &Limits) -> Result<(), String> {
+pub(crate) fn check(machine: Machine, in_flight: u64, limits: &Limits) -> Result<(), String> {
     let most = limits.stream_catchups_in_flight.get().max(limits.stream_catchup_bytes.get());
     let at_once = 4 * (limits.load.get() + limits.message.get());
     if in_flight > most.saturating_add(at_once) {
@@ -17,7 +17,7 @@ pub fn check(machine: Machine, in_flight: u64, limits: &Limits) -> Result<(), St
 }
 
 /// Checks that a node has no bytes in flight once all catchups have ended.
-pub fn check_end(machine: Machine, in_flight: u64) -> Result<(), String> {
+pub(crate) fn check_end(machine: Machine, in_flight: u64) -> Result<(), String> {
     if in_flight > 0 {
         return Err(format!("{machine} has {in_flight} bytes in flight after its catchups"));
     }

@@ -13,7 +13,7 @@ use crate::network::Machine;
 
 /// The observation with the highest applied index, for each consumer.
 #[derive(Debug, Default)]
-pub struct ConsumerFloors(BTreeMap<GroupId, Seen>);
+pub(crate) struct ConsumerFloors(BTreeMap<GroupId, Seen>);
 
 #[derive(Clone, Copy, Debug)]
 struct Seen {
@@ -25,7 +25,7 @@ struct Seen {
 
 impl ConsumerFloors {
     /// Compares a replica with the most advanced one so far, and describes what has decreased.
-    pub fn see(
+    pub(crate) fn see(
         &mut self,
         machine: Machine,
         group: GroupId,

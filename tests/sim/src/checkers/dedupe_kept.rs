@@ -7,7 +7,12 @@ use crate::client::Told;
 use crate::network::Machine;
 
 /// Checks the response to a repeated publish of the message at `place`. A rejection is allowed.
-pub fn check(machine: Machine, id: &str, told: &Told, place: Sequence) -> Result<(), String> {
+pub(crate) fn check(
+    machine: Machine,
+    id: &str,
+    told: &Told,
+    place: Sequence,
+) -> Result<(), String> {
     match told {
         Told::Acknowledged { sequence, duplicate: true } if *sequence == place => Ok(()),
         Told::Refused { .. } => Ok(()),

@@ -13,7 +13,7 @@ use crate::network::Machine;
 
 /// Compares a replica's snapshot file with the messages read from it, and describes the first
 /// difference.
-pub fn check(
+pub(crate) fn check(
     machine: Machine,
     file: &Bytes,
     name: &GroupName,

@@ -10,7 +10,7 @@ use crate::ledger::Ledger;
 use crate::network::Machine;
 
 /// Checks the remaining members when former ones must erase their replicas.
-pub fn check(
+pub(crate) fn check(
     group: GroupId,
     members: &[Machine],
     (ledger, disks): (&Ledger, &[Disk]),

@@ -31,7 +31,7 @@ impl Rule for IndexesInOrder {
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, scene: &Scene<'_>) -> Result<(), String> {
         // A group that was erased and assigned again starts over.
-        if let Seen::Started { group, .. } = seen {
+        if let Seen::Started { group } = seen {
             self.stands.remove(&(machine, *group));
         }
         // So does an impaired member that discards a log without a snapshot.

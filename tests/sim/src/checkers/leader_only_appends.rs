@@ -22,7 +22,7 @@ impl Rule for LeaderOnlyAppends {
             self.roles.insert((machine, group), *role);
         }
         match seen {
-            Seen::Started { group, .. } => {
+            Seen::Started { group } => {
                 self.roles.remove(&(machine, *group));
             }
 

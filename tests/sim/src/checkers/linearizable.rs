@@ -10,11 +10,11 @@ use jetwake::ids::Sequence;
 
 use crate::history::History;
 
-pub const RULE: &str = "reads are linearizable";
+pub(crate) const RULE: &str = "reads are linearizable";
 
 /// The newest position that any answered operation of a group has shown.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Floor {
+pub(crate) struct Floor {
     /// The position; zero before the first operation.
     pub position: u64,
     /// The subject of a stream's message at that position.
@@ -23,14 +23,14 @@ pub struct Floor {
 
 impl Floor {
     /// Notes an answered operation.
-    pub fn raise(&mut self, position: u64, subject: &Bytes) {
+    pub(crate) fn raise(&mut self, position: u64, subject: &Bytes) {
         if position > self.position {
             *self = Self { position, subject: subject.clone() };
         }
     }
 
     /// Checks a read of a plain group that began at this floor, and saw the state at `applied`.
-    pub fn check_state(&self, applied: u64) -> Result<(), String> {
+    pub(crate) fn check_state(&self, applied: u64) -> Result<(), String> {
         let floor = self.position;
         if applied >= floor {
             Ok(())
@@ -42,7 +42,7 @@ impl Floor {
     /// Checks a read of a stream that began at this floor, and asked for the last message or for
     /// the first one from the floor on. `found` is that message's sequence, or zero. `removed` says
     /// whether the removal of the floor's message was acknowledged before the read began.
-    pub fn check_message(
+    pub(crate) fn check_message(
         &self,
         found: u64,
         removed: bool,

@@ -7,7 +7,6 @@ use std::fmt;
 use bytes::Bytes;
 use hashbrown::HashMap;
 use jetwake::command::{Command, LogChange, Report, Role};
-use jetwake::event::Opened;
 use jetwake::ids::{GroupId, GroupName, Index, PeerId, Term};
 use jetwake::limits::Limits;
 use jetwake::status::Status;
@@ -21,22 +20,22 @@ use crate::ledger::{GroupLedger, Ledger};
 use crate::log::Log;
 use crate::network::Machine;
 
-pub mod acked_kept;
+pub(crate) mod acked_kept;
 mod applied_identical;
-pub mod as_the_log_says;
-pub mod batches_whole;
-pub mod budget_at_zero;
+pub(crate) mod as_the_log_says;
+pub(crate) mod batches_whole;
+pub(crate) mod budget_at_zero;
 mod catchup_window;
 pub(crate) mod committed_stays;
-pub mod consumer_floors;
+pub(crate) mod consumer_floors;
 pub(crate) mod copies;
-pub mod dedupe_kept;
-pub mod deletes_identical;
+pub(crate) mod dedupe_kept;
+pub(crate) mod deletes_identical;
 pub(crate) mod delivery;
 mod differences_have_cause;
 mod durability_order;
 mod elected_by_members;
-pub mod erased_for_cause;
+pub(crate) mod erased_for_cause;
 pub(crate) mod extensions;
 mod halt_for_cause;
 mod impaired_are_silent;
@@ -45,19 +44,19 @@ pub(crate) mod key_history;
 mod leader_complete;
 mod leader_only_appends;
 mod leaders_records;
-pub mod linearizable;
+pub(crate) mod linearizable;
 mod log_matching;
 mod members_of_the_log;
 mod memory_bounded;
-pub mod no_duplicates;
+pub(crate) mod no_duplicates;
 mod one_change_at_a_time;
 mod one_leader;
 mod one_vote;
 mod own_term_first;
 mod quorum_before_ack;
-pub mod refused_for_cause;
+pub(crate) mod refused_for_cause;
 pub(crate) mod removals;
-pub mod replicas_identical;
+pub(crate) mod replicas_identical;
 mod roles;
 pub(crate) mod schedules;
 pub(crate) mod survival;
@@ -82,9 +81,9 @@ impl fmt::Display for Violation {
 
 /// An observation for the checkers.
 #[derive(Debug)]
-pub enum Seen<'a> {
-    /// A process has opened a group with these contents.
-    Started { group: GroupId, opened: &'a Opened },
+pub(crate) enum Seen<'a> {
+    /// A process has opened a group.
+    Started { group: GroupId },
     /// A node has issued a command, which is not performed yet.
     Commanded(&'a Command),
     /// A log change has become durable.
@@ -97,7 +96,7 @@ pub enum Seen<'a> {
 
 /// A kind of observation. Each checker subscribes to some kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sight {
+pub(crate) enum Sight {
     Started,
     /// A response to an append entry or a vote request.
     Answers,
@@ -117,7 +116,7 @@ pub enum Sight {
 }
 
 impl Seen<'_> {
-    pub fn sight(&self) -> Sight {
+    pub(crate) fn sight(&self) -> Sight {
         match self {
             Self::Started { .. } => Sight::Started,
             Self::Commanded(command) => match command {
@@ -137,7 +136,7 @@ impl Seen<'_> {
     /// The group that it concerns, if that is known.
     pub(crate) fn group(&self, inboxes: &Inboxes) -> Option<GroupId> {
         match self {
-            Self::Started { group, .. }
+            Self::Started { group }
             | Self::Durable { group, .. }
             | Self::Stands { group, .. }
             | Self::Acknowledged { group, .. }
@@ -187,7 +186,7 @@ impl Seen<'_> {
 
 /// The state of the cluster that checkers can read.
 #[derive(Debug)]
-pub struct Scene<'a> {
+pub(crate) struct Scene<'a> {
     pub peers: &'a [PeerId],
     pub disks: &'a [Disk],
     /// Each machine's number of starts and crashes.
@@ -204,7 +203,7 @@ impl Scene<'_> {
 }
 
 /// A rule that is checked during a run.
-pub trait Checker: fmt::Debug {
+pub(crate) trait Checker: fmt::Debug {
     /// The rule's name.
     fn rule(&self) -> &'static str;
 
@@ -239,14 +238,14 @@ impl<T: Rule> Checker for T {
 
 /// All rules that are checked during a run.
 #[derive(Debug)]
-pub struct Checkers {
+pub(crate) struct Checkers {
     all: Vec<Box<dyn Checker>>,
     /// The indexes of the checkers for each [`Sight`].
     subscribers: [Vec<usize>; Sight::Acknowledged as usize + 1],
 }
 
 impl Checkers {
-    pub fn new(limits: &Limits) -> Self {
+    pub(crate) fn new(limits: &Limits) -> Self {
         Self::of(all(limits))
     }
 
@@ -266,7 +265,7 @@ impl Checkers {
     }
 
     /// Passes an observation to its checkers, and returns the violated rules with descriptions.
-    pub fn see(
+    pub(crate) fn see(
         &mut self,
         machine: Machine,
         seen: &Seen<'_>,
@@ -348,7 +347,7 @@ fn all(limits: &Limits) -> Vec<Box<dyn Checker>> {
 
 /// Maps reply subjects to their group and kind of request, as learned from the requests.
 #[derive(Debug, Default)]
-pub struct Inboxes {
+pub(crate) struct Inboxes {
     names: BTreeMap<Bytes, GroupId>,
     entries: HashMap<Subject, GroupId, FxBuildHasher>,
     votes: HashMap<Subject, (GroupId, Machine), FxBuildHasher>,
@@ -356,16 +355,16 @@ pub struct Inboxes {
 
 impl Inboxes {
     /// Whether a subject may be the inbox for responses to append entries or vote requests.
-    pub fn may_have(subject: &Subject) -> bool {
+    pub(crate) fn may_have(subject: &Subject) -> bool {
         subject.as_bytes().starts_with(b"$NRG.R.")
     }
 
-    pub fn add_group(&mut self, group: GroupId, name: &str) {
+    pub(crate) fn add_group(&mut self, group: GroupId, name: &str) {
         self.names.insert(Bytes::copy_from_slice(name.as_bytes()), group);
     }
 
     /// Notes the reply subject of a message that a machine sends.
-    pub fn learn(&mut self, machine: Machine, subject: &Subject, reply: Option<&Subject>) {
+    pub(crate) fn learn(&mut self, machine: Machine, subject: &Subject, reply: Option<&Subject>) {
         let Some(reply) = reply else { return };
         let group = |prefix: &[u8]| {
             subject.as_bytes().strip_prefix(prefix).and_then(|name| self.names.get(name)).copied()
@@ -381,7 +380,7 @@ impl Inboxes {
         }
     }
 
-    pub fn group(&self, name: &GroupName) -> Option<GroupId> {
+    pub(crate) fn group(&self, name: &GroupName) -> Option<GroupId> {
         self.names.get(name.as_str().as_bytes()).copied()
     }
 
@@ -391,12 +390,12 @@ impl Inboxes {
     }
 
     /// The group whose append responses go to this inbox.
-    pub fn of_entries(&self, subject: &Subject) -> Option<GroupId> {
+    pub(crate) fn of_entries(&self, subject: &Subject) -> Option<GroupId> {
         self.entries.get(subject).copied()
     }
 
     /// The group and the candidate whose vote responses go to this inbox.
-    pub fn of_votes(&self, subject: &Subject) -> Option<(GroupId, Machine)> {
+    pub(crate) fn of_votes(&self, subject: &Subject) -> Option<(GroupId, Machine)> {
         self.votes.get(subject).copied()
     }
 }

@@ -9,15 +9,11 @@ use crate::network::Machine;
 use crate::records;
 
 /// Describes the first message id that a replica has twice.
-pub fn check(machine: Machine, contents: &Contents) -> Result<(), String> {
-    check_sourced(machine, contents, None)
-}
-
-/// Like [`check`]. If an origin is lossy, `went_back` has the sequences after which the source went back.
+/// If an origin is lossy, `went_back` has the sequences after which the source went back.
 ///
 /// Such an origin may have stored a lost message again, at another sequence. The source copies a message
 /// at most once more each time that it goes back.
-pub(crate) fn check_sourced(
+pub(crate) fn check(
     machine: Machine,
     contents: &Contents,
     went_back: Option<&BTreeSet<Sequence>>,
@@ -44,8 +40,8 @@ mod tests {
 
     #[test]
     fn finds_a_duplicate_id() {
-        assert_eq!(check(Machine(0), &contents(&[(1, "a"), (2, "b")])), Ok(()));
-        let found = check(Machine(0), &contents(&[(1, "a"), (2, "b"), (7, "a")]));
+        assert_eq!(check(Machine(0), &contents(&[(1, "a"), (2, "b")]), None), Ok(()));
+        let found = check(Machine(0), &contents(&[(1, "a"), (2, "b"), (7, "a")]), None);
         assert!(found.unwrap_err().contains("holds a twice, as 1 and as 7"));
     }
 
@@ -54,7 +50,7 @@ mod tests {
         let twice = contents(&[(1, "a"), (2, "b"), (7, "a")]);
         for (end, is_allowed) in [(0, false), (1, true), (6, true), (7, false)] {
             let went_back = BTreeSet::from_iter([Sequence::new(end)]);
-            let found = check_sourced(Machine(0), &twice, Some(&went_back));
+            let found = check(Machine(0), &twice, Some(&went_back));
             assert_eq!(found.is_ok(), is_allowed, "{end}");
         }
     }

@@ -11,13 +11,13 @@ const TOO_LARGE: u64 = 10_054;
 const MESSAGE_OVERHEAD: usize = 34;
 
 /// Whether a retry gets the same error as long as the stream does not change.
-pub const fn is_for_good(code: u64) -> bool {
+pub(crate) const fn is_for_good(code: u64) -> bool {
     matches!(code, FULL | TOO_LARGE)
 }
 
 /// Checks that a rejection was justified. `asked` are the rejected messages, and `in_flight` those
 /// that the leader had accepted and not yet stored.
-pub fn check(
+pub(crate) fn check(
     reference: &Reference,
     (asked, in_flight): (&[&Publication], &[&Publication]),
     (code, text): (u64, &str),

@@ -8,7 +8,7 @@ use crate::network::Machine;
 
 /// The messages and the reported state of one replica.
 #[derive(Debug)]
-pub struct Replica {
+pub(crate) struct Replica {
     pub machine: Machine,
     pub contents: Contents,
     /// The `state` of its stream info.
@@ -18,7 +18,7 @@ pub struct Replica {
 }
 
 /// Compares the replicas with the first one, and describes the first difference.
-pub fn check(replicas: &[Replica]) -> Result<(), String> {
+pub(crate) fn check(replicas: &[Replica]) -> Result<(), String> {
     let Some((first, others)) = replicas.split_first() else { return Ok(()) };
     for other in others {
         messages(first, other)?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jetwake::command::{Command, Destination, LogChange, Place, Report, Role, StoreChange};
-use jetwake::event::{Opened, StoreMark, TermAndVote};
+use jetwake::event::{StoreMark, TermAndVote};
 use jetwake::ids::{GroupId, Index, PeerId, Sequence, StoreId, Term, WriteId};
 use jetwake::status::Status;
 use jetwake::subject::Subject;
@@ -96,8 +96,7 @@ impl Stage {
     }
 
     pub(crate) fn started(&mut self, checker: &mut dyn Checker, machine: usize) {
-        let opened = Opened::default();
-        let seen = Seen::Started { group: GROUP, opened: &opened };
+        let seen = Seen::Started { group: GROUP };
         self.show(checker, machine, &seen).expect("nothing is wrong with a start");
     }
 

@@ -41,7 +41,7 @@ impl Rule for VoteBinds {
                 Ok(())
             }
             // A vote that a crash kept from the disk was never sent.
-            Seen::Started { group, .. } => {
+            Seen::Started { group } => {
                 let durable = self.durable.get(&(machine, *group)).copied().unwrap_or(Term::ZERO);
                 if self.given.get(&(machine, *group)).is_some_and(|given| given.term > durable) {
                     self.given.remove(&(machine, *group));

@@ -269,7 +269,7 @@ impl Cluster {
         for group in std::mem::take(&mut self.assigned.opening) {
             self.coverage.count("groups opened");
             let disk = self.disks[machine.0].reopened(group);
-            self.observe(machine, &Seen::Started { group, opened: &disk });
+            self.observe(machine, &Seen::Started { group });
             self.start_plain(machine, group);
             self.deliver(machine, Event::Opened { group, disk });
         }

@@ -60,7 +60,7 @@ impl Cluster {
         for group in 0..self.setup.groups.len() {
             let group = GroupId(group as u32);
             let disk = self.disks[machine.0].opened(group);
-            self.observe(machine, &Seen::Started { group, opened: &disk });
+            self.observe(machine, &Seen::Started { group });
             self.start_plain(machine, group);
             if self.incarnations[machine.0] == incarnation {
                 self.deliver(machine, Event::Opened { group, disk });

@@ -142,12 +142,8 @@ impl Cluster {
             }
             let contents = self.without_destroyed(group, &replica.contents);
             let went_back = &self.losses[group.0 as usize].copied_again_after;
-            no_duplicates::check_sourced(
-                replica.machine,
-                &contents,
-                may_be_lossy.then_some(went_back),
-            )
-            .map_err(|what| ("no message is held twice", what))?;
+            no_duplicates::check(replica.machine, &contents, may_be_lossy.then_some(went_back))
+                .map_err(|what| ("no message is held twice", what))?;
             check_batches(replica, history).map_err(|what| ("batches are whole", what))?;
         }
         replicas_identical::check(&replicas).map_err(|what| ("replicas are identical", what))?;

@@ -77,7 +77,7 @@ use assigned::Assigned;
 use bounded::Refusal;
 use scale::Scale;
 
-pub use checkpoint::Making;
+pub(crate) use checkpoint::Making;
 
 /// The interval at which a wait checks its condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);

@@ -52,7 +52,7 @@ impl Cluster {
 
     pub(super) fn follow_permits(&mut self, machine: Machine, seen: &Seen<'_>) {
         match *seen {
-            Seen::Started { group, .. } => self.renew_permit(machine, group),
+            Seen::Started { group } => self.renew_permit(machine, group),
             Seen::Durable { group, change: LogChange::Standing(RecoveryStatus::Whole) } => {
                 self.permits.remove(&(machine, group));
             }

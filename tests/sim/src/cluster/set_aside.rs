@@ -106,7 +106,7 @@ impl Cluster {
             return self.reopen_at(self.now + POLL_INTERVAL, machine, group);
         }
         let disk = self.disks[machine.0].reopened(group);
-        self.observe(machine, &Seen::Started { group, opened: &disk });
+        self.observe(machine, &Seen::Started { group });
         self.deliver(machine, Event::Opened { group, disk });
     }
 }

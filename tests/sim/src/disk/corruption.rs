@@ -18,11 +18,13 @@ pub enum Rot {
     Record,
     /// A misdirected write: one record is overwritten, and another is missing.
     Misdirected,
+    /// The log's files are gone.
     LogMissing,
     /// A bit flips in the snapshot.
     Snapshot,
     /// The snapshot file is truncated.
     SnapshotShort,
+    /// The snapshot file is gone.
     SnapshotMissing,
     /// Both slots with the term and vote are unreadable.
     Votes,
@@ -59,6 +61,7 @@ pub struct Lost {
 }
 
 impl Rot {
+    /// Draws a kind of damage.
     pub fn drawn(dice: &mut crate::dice::Dice) -> Self {
         ALL[dice.place(ALL.len())]
     }

@@ -9,7 +9,7 @@ pub(crate) mod fast_batches;
 pub(crate) mod plan;
 pub(crate) mod rights;
 pub(crate) mod routers;
-pub mod server;
+pub(crate) mod server;
 pub(crate) mod updates;
 pub(crate) mod watcher;
 

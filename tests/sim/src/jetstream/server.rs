@@ -16,7 +16,7 @@ use crate::dice::Dice;
 use crate::network::Machine;
 
 /// A subject and a queue group, which may be empty.
-pub type Subscription = (Bytes, Bytes);
+pub(crate) type Subscription = (Bytes, Bytes);
 
 /// One of a node's successive connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -13,8 +13,10 @@ use jetwake::memory::MemoryDisk;
 use crate::log::Log;
 use crate::store::Store;
 
+/// The disk of a [`Lone`](super::Lone).
 #[derive(Debug, Default)]
 pub struct LoneDisk {
+    /// Whether log writes wait until the test completes them.
     pub hold_writes: bool,
     /// Whether loads wait for [`LoneDisk::answer_loads`].
     pub hold_loads: bool,
@@ -52,6 +54,7 @@ impl LoneDisk {
         self.log.durable()
     }
 
+    /// The stream's store.
     pub const fn store(&self) -> &Store {
         &self.store
     }
@@ -211,6 +214,7 @@ impl LoneDisk {
         self.store.apply(&StoreChange::Mark, mark);
     }
 
+    /// Appends a record to the durable log.
     pub fn add_record(&mut self, record: impl Into<Bytes>) {
         let index = self.durable_log().last().next();
         self.change(&LogChange::Append { index, record: record.into() });
@@ -254,11 +258,13 @@ impl LoneDisk {
         self.unreadable.insert(Index::new(index));
     }
 
+    /// Destroys the stored term and vote.
     pub fn lose_votes(&mut self) {
         self.log.change_durable(Log::lose_votes);
         self.damage.push(Damaged::Vote(damage("both slots are corrupt")));
     }
 
+    /// Destroys the snapshot.
     pub fn lose_snapshot(&mut self) {
         self.log.change_durable(Log::lose_snapshot);
         self.damage.push(Damaged::Snapshot(damage("the snapshot is gone")));

@@ -12,9 +12,13 @@ use jetwake::wire::{
 /// A message that the node sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sent {
+    /// Its recipients.
     pub to: Destination,
+    /// Its subject.
     pub subject: Subject,
+    /// Its reply subject.
     pub reply: Option<Subject>,
+    /// Its decoded payload.
     pub message: Message,
 }
 
@@ -23,8 +27,11 @@ pub struct Sent {
 pub enum Message {
     /// Entries or a heartbeat, live or for a catchup.
     Append(AppendEntry),
+    /// The response to an append entry.
     AppendResponse(AppendResponse),
+    /// A candidate's request for votes.
     VoteRequest(VoteRequest),
+    /// The response to that.
     VoteResponse(VoteResponse),
     /// A message of a snapshot transfer in parts.
     Transfer(SnapshotTransfer),
@@ -91,6 +98,7 @@ impl Append {
         self
     }
 
+    /// Sets the commit index.
     pub const fn commit(mut self, commit: u64) -> Self {
         self.commit = commit;
         self
@@ -123,6 +131,7 @@ impl Append {
         self.part(EntryKind::Snapshot, data).part(EntryKind::PeerState, state.to_bytes())
     }
 
+    /// The sender.
     pub const fn leader(&self) -> PeerId {
         self.leader
     }

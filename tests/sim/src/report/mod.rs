@@ -22,9 +22,11 @@ const CODE: &str = include_str!("page.js");
 /// The input of a page.
 #[derive(Clone, Copy, Debug)]
 pub struct Report<'a> {
+    /// The page's title.
     pub title: &'a str,
     /// The command that repeats the run. It may be empty.
     pub command: &'a str,
+    /// What happened in the run.
     pub record: &'a Record,
 }
 
@@ -75,6 +77,7 @@ enum Fate {
 }
 
 impl Report<'_> {
+    /// Renders the page.
     pub fn to_html(&self) -> String {
         let data = Sorter::new(self).sort();
         let json = serde_json::to_string(&data).expect("numbers and texts have a JSON form");

@@ -14,7 +14,7 @@ use crate::network::Machine;
 
 /// A command of a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Act {
+pub(crate) enum Act {
     Cluster(ClusterPlan),
     /// Fires a machine's election timer.
     Campaign(Machine),
@@ -54,14 +54,14 @@ pub enum Act {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Machines {
+pub(crate) enum Machines {
     All,
     These(Vec<Machine>),
 }
 
 /// The arguments of the `cluster` command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClusterPlan {
+pub(crate) struct ClusterPlan {
     pub machines: usize,
     /// The number of initial members, which are the first machines.
     pub founders: usize,
@@ -82,7 +82,7 @@ pub struct ClusterPlan {
 
 /// The arguments of the `publish` command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Publish {
+pub(crate) struct Publish {
     /// The payload, and the default message id.
     pub text: String,
     pub subject: String,
@@ -97,7 +97,7 @@ pub struct Publish {
 
 /// The arguments of the `purge` command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Purge {
+pub(crate) struct Purge {
     /// The subject, or empty for all.
     pub subject: String,
     /// The first sequence to keep, or zero for none.
@@ -108,7 +108,7 @@ pub struct Purge {
 
 /// The condition of an `expect` command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Expectation {
+pub(crate) enum Expectation {
     /// This machine is the leader, or there is none.
     Leader(Option<Machine>),
     /// The leader has these members, and no change in progress.
@@ -133,7 +133,7 @@ enum Token {
 }
 
 /// Parses a line of commands.
-pub fn read(line: &str) -> Result<Vec<Act>, String> {
+pub(crate) fn read(line: &str) -> Result<Vec<Act>, String> {
     tokens(line)?.into_iter().map(|tokens| Words::new(tokens)?.act()).collect()
 }
 
@@ -412,7 +412,7 @@ impl Words {
 
 impl Act {
     /// The machines that the command names.
-    pub fn names(&self) -> Vec<Machine> {
+    pub(crate) fn names(&self) -> Vec<Machine> {
         match self {
             Self::Campaign(one)
             | Self::Publish(one, _)

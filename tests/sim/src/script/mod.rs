@@ -9,7 +9,7 @@
 //! member that has lost its leader campaigns early by itself.
 
 pub(crate) mod formatter;
-pub mod language;
+pub(crate) mod language;
 mod stage;
 mod tables;
 

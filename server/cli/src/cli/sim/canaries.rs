@@ -5,8 +5,8 @@ use std::io::Write;
 use anyhow::anyhow;
 use indicatif::HumanCount;
 use jetwake::canary::Canary;
-use jetwake_sim::canaries::{Hunt, hunt_on};
-use jetwake_sim::workload::Options;
+use jetwake_sim::internals::canaries::{Hunt, hunt_on};
+use jetwake_sim::internals::workload::Options;
 use tracing::subscriber::{NoSubscriber, with_default};
 
 use super::super::{Failure, print_stderr};

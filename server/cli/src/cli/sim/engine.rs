@@ -4,7 +4,7 @@ use jetwake::command::Command;
 use jetwake::event::Event;
 use jetwake::ids::GroupName;
 use jetwake_disk::simulation::SimulatedDisk;
-use jetwake_sim::engine::{Engine, Files, Started};
+use jetwake_sim::internals::engine::{Engine, Files, Started};
 
 struct Segments(SimulatedDisk);
 
