@@ -27,15 +27,20 @@ pub fn refusal(kind: ResponseType, error: ApiError) -> Bytes {
         ResponseType::ConsumerNames | ResponseType::ConsumerList => {
             with_empty_page(kind, error, r#""consumers":[]"#)
         }
+        ResponseType::StreamRestore => with_fields(kind, error, r#""deliver_subject":"""#),
         _ => ApiResponse::error(kind, error).to_bytes(),
     }
 }
 
 /// Encodes the error response to a list request, which has the fields of a page.
 fn with_empty_page(kind: ResponseType, error: ApiError, list: &str) -> Bytes {
+    with_fields(kind, error, &format!(r#""total":0,"offset":0,"limit":0,{list}"#))
+}
+
+/// Encodes an error response with further fields, which nats-server writes even if they are empty.
+fn with_fields(kind: ResponseType, error: ApiError, fields: &str) -> Bytes {
     let json = ApiResponse::error(kind, error).to_bytes();
-    let page = format!(r#","total":0,"offset":0,"limit":0,{list}}}"#);
-    [json.strip_suffix(b"}").unwrap_or(&json), page.as_bytes()].concat().into()
+    [json.strip_suffix(b"}").unwrap_or(&json), b",", fields.as_bytes(), b"}"].concat().into()
 }
 
 pub(crate) fn invalid_json(error: &dyn core::fmt::Display) -> ApiError {

@@ -5,6 +5,7 @@ use jetwake::api::ApiRequest;
 use jetwake::config::MetaConfig;
 use jetwake::event::Request;
 use jetwake::internals::consumer_check::ConsumerBounds;
+use jetwake::internals::refusal_without_jetstream;
 use jetwake::limits::Limits;
 use jetwake::time::Duration;
 use jetwake::wire::ConsumerChange;
@@ -357,4 +358,15 @@ fn a_single_server_names_what_it_lacks_instead_of_a_placement() {
     ] {
         assert_eq!(servers.js(subject, body)["error"]["err_code"], code, "{body}");
     }
+}
+
+/// Upstream: `JSApiStreamRestoreResponse`.
+#[test]
+fn a_refused_restore_has_an_empty_deliver_subject() {
+    let expected = concat!(
+        r#"{"type":"io.nats.jetstream.api.v1.stream_restore_response","#,
+        r#""error":{"code":503,"err_code":10039,"description":"JetStream not enabled for account"},"#,
+        r#""deliver_subject":""}"#,
+    );
+    assert_eq!(refusal_without_jetstream(b"$JS.API.STREAM.RESTORE.S"), expected);
 }
