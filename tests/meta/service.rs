@@ -639,6 +639,22 @@ fn configured_streams_are_served_with_and_without_a_meta_group() {
 }
 
 #[test]
+fn a_client_connection_without_a_meta_group_serves_info_and_advisories() {
+    let mut servers = configured(false, false);
+    assert_eq!(ok(servers.js("INFO", ""))["streams"], 2);
+    assert_eq!(servers.request("$JS.API.DIRECT.GET.A", "", r#"{"seq":1}"#), None);
+
+    let subject = "$JS.EVENT.ADVISORY.STREAM.LEADER_ELECTED.A";
+    servers.listen(subject, "");
+    ok(servers.js("STREAM.LEADER.STEPDOWN.A", ""));
+    servers.wait(SECOND * 5);
+    assert_eq!(servers.received(subject).len(), 1);
+
+    let probe = servers.request("$JS.API.INFO", "NATS/1.0\r\nJetwake-Probe: 1\r\n\r\n", "");
+    assert_eq!(code(&json(&probe.expect("a response"))), Some(10003));
+}
+
+#[test]
 fn without_a_meta_group_one_node_lists_the_streams_while_the_first_has_no_leader() {
     let mut servers = configured(false, false);
     servers.stop_each(0..2);

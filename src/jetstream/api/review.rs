@@ -147,7 +147,7 @@ fn review_stream(
     let revision = takes_publishes.then_some(stream.revision);
     let wanted = subjects.iter().map(|subject| (subject.clone().into(), Bytes::new()));
     let wanted = (revision != last.subscribed).then(|| wanted.collect());
-    let offered = link.options.api && !link.takes_whole_api(groups);
+    let offered = link.options.api;
     // A replica that only lags by the records in flight keeps serving.
     let current = || match group.health(groups.now, groups.timers_of(group)) {
         Health::Healthy => group.has(groups.me),

@@ -118,11 +118,8 @@ impl Api {
             let request = ToSibling::Api { account: parts.link.number, message, is_for_meta };
             return groups.siblings.mail.push_back((Recipient::Shard(shard), request));
         }
-        // A node does not start if its probe finds a JetStream that is not jetwake, and a node of
-        // the first release sends no header with it.
-        if call.kind == ResponseType::AccountInfo
-            && (parts.link.takes_whole_api(groups)
-                || header_field(&message.header, PROBE).is_some())
+        // A node does not start if its probe finds a JetStream that is not jetwake.
+        if call.kind == ResponseType::AccountInfo && header_field(&message.header, PROBE).is_some()
         {
             let payload = super::request::refusal(ResponseType::System, ApiError::BAD_REQUEST);
             let response = ClientMessage { subject: message.reply, payload, ..Default::default() };
@@ -188,11 +185,8 @@ impl Api {
 }
 
 pub(crate) fn subscribe_to_api(groups: &mut Groups, link: &Link) {
-    let subjects: &[&str] = match link.options.api && groups.siblings.is_home() {
-        false => &[],
-        true if link.takes_whole_api(groups) => &[">"],
-        true => &SUBJECTS,
-    };
+    let is_served = link.options.api && groups.siblings.is_home();
+    let subjects: &[&str] = if is_served { &SUBJECTS } else { &[] };
     let subscription = |subject| (format!("{API}{subject}").into(), Bytes::new());
     groups.out.set_client_subscriptions(Route::Api, subjects.iter().map(subscription).collect());
 }

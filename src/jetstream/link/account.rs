@@ -80,7 +80,7 @@ impl Link {
     }
 
     pub(crate) fn schedule_usage_announcement(&mut self, groups: &Groups) {
-        if groups.siblings.is_home() && self.options.api && !self.takes_whole_api(groups) {
+        if groups.siblings.is_home() && self.options.api {
             let due = groups.now + ANNOUNCEMENT_DELAY;
             self.accounting.announce_at =
                 Some(self.accounting.announce_at.map_or(due, |it| it.min(due)));

@@ -82,9 +82,7 @@ impl Link {
         kind: String,
         mut fields: Value,
     ) -> Option<ClientMessage> {
-        // A user that was set up for the first release may have no permission to publish events.
-        let publishes = self.options.api && !self.takes_whole_api(groups);
-        let object = fields.as_object_mut().filter(|_| publishes)?;
+        let object = fields.as_object_mut().filter(|_| self.options.api)?;
         let digits = [(); 3].map(|()| groups.random.inbox_token());
         let id: String = digits.iter().flatten().take(ID_LENGTH).copied().map(char::from).collect();
         let now = GoTime::from_time(groups.wall_time());

@@ -217,12 +217,6 @@ impl Link {
         self.pending.bytes() + self.batches.bytes + self.get_bytes
     }
 
-    /// Whether the node serves only configured streams, on a plain client connection. It may then
-    /// run beside nodes of the first release, and takes the whole API prefix as they do.
-    pub(super) const fn takes_whole_api(&self, groups: &Groups) -> bool {
-        groups.meta.is_none() && !self.options.leaf
-    }
-
     /// Whether this node leads a group, and has the subscriptions that its clients need.
     pub(crate) fn is_serving(&self, group: &Group) -> bool {
         group.leading.is_some_and(|term| match group.machine {
