@@ -18,6 +18,7 @@ const OF_JETSTREAM: std::ops::Range<u8> = 57..90;
 /// The result of the search for one canary.
 #[derive(Clone, Debug)]
 pub struct Hunt {
+    /// The injected bug.
     pub canary: Canary,
     /// The number of seeds that were run, including the one that found the bug.
     pub seeds: u64,
@@ -28,11 +29,7 @@ pub struct Hunt {
 }
 
 /// Runs seeds from `first` on with a canary enabled, until one violates a rule.
-pub fn hunt(canary: Canary, first: u64, seeds: u64, options: &Options) -> Hunt {
-    hunt_on(canary, first, seeds, options, None)
-}
-
-/// Like [`hunt`], with an engine for the canaries that need damaged files.
+/// `engine` serves the canaries that need damaged files.
 pub fn hunt_on(
     canary: Canary,
     first: u64,
