@@ -1,9 +1,13 @@
 //! Text that crosses the program's boundary: files that people save, and strings from the network.
 
+mod transcoder;
+
 use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
+
+pub use self::transcoder::Transcoder;
 
 /// Maximum size of a settings, certificate or credentials file, in bytes.
 const MAX_FILE_BYTES: u64 = 4 * 1024 * 1024;
@@ -20,21 +24,13 @@ pub fn read_file(path: &Path) -> io::Result<String> {
     if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(invalid(format!("the file is larger than {} MiB", MAX_FILE_BYTES >> 20)));
     }
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| match bytes.as_chunks() {
-        (pairs, []) => char::decode_utf16(pairs.iter().copied().map(unit))
-            .collect::<Result<String, _>>()
-            .map_err(|error| invalid(format!("invalid UTF-16: {error}"))),
-        _ => Err(invalid("invalid UTF-16: odd number of bytes".into())),
-    };
-    let text = match &bytes[..] {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        _ => String::from_utf8(bytes).map_err(|error| {
-            let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-            let line = memchr::memchr_iter(b'\n', valid).count() + 1;
-            invalid(format!("line {line} is not valid UTF-8"))
-        })?,
-    };
+    let mut converted = Vec::new();
+    Transcoder::new(&bytes[..]).read_to_end(&mut converted)?;
+    let text = String::from_utf8(converted).map_err(|error| {
+        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
+        let line = memchr::memchr_iter(b'\n', valid).count() + 1;
+        invalid(format!("line {line} is not valid UTF-8"))
+    })?;
     // Concatenated files, such as a certificate chain, can have a mark at the start of each part.
     let text = text.trim_start_matches('\u{feff}').replace("\n\u{feff}", "\n");
     Ok(text.replace("\r\n", "\n"))

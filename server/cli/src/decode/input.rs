@@ -2,6 +2,8 @@
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 
+use crate::text::Transcoder;
+
 /// The byte order mark in UTF-8.
 pub const BOM: &[u8] = "\u{feff}".as_bytes();
 /// Bytes that are read ahead.
@@ -35,8 +37,7 @@ pub struct LineReader<R> {
 impl<R: Read> LineReader<R> {
     /// Wraps an input without reading from it.
     pub fn new(input: R) -> Self {
-        let input = Transcoder { input, encoding: None, raw: Vec::new(), ready: Vec::new() };
-        let input = BufReader::with_capacity(BUFFER_BYTES, input);
+        let input = BufReader::with_capacity(BUFFER_BYTES, Transcoder::new(input));
         Self { input, started: false, mid_line: false }
     }
 
@@ -80,72 +81,5 @@ impl<R: Read> LineReader<R> {
         } else {
             Line::Unterminated
         })
-    }
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Encoding {
-    Bytes,
-    Utf16(fn([u8; 2]) -> u16),
-}
-
-/// Converts input that starts with a UTF-16 byte order mark to UTF-8.
-#[derive(Debug)]
-struct Transcoder<R> {
-    input: R,
-    encoding: Option<Encoding>,
-    /// Input that is not converted yet.
-    raw: Vec<u8>,
-    /// Output that is not returned yet.
-    ready: Vec<u8>,
-}
-
-impl<R: Read> Transcoder<R> {
-    /// Moves the complete characters of `raw` to `ready`.
-    fn convert(&mut self) -> io::Result<()> {
-        self.encoding = self.encoding.or(match self.raw[..] {
-            [0xff | 0xfe] => None,
-            [0xff, 0xfe, ..] => Some(Encoding::Utf16(u16::from_le_bytes)),
-            [0xfe, 0xff, ..] => Some(Encoding::Utf16(u16::from_be_bytes)),
-            _ => Some(Encoding::Bytes),
-        });
-        match self.encoding {
-            None => {}
-            Some(Encoding::Bytes) => self.ready.append(&mut self.raw),
-            Some(Encoding::Utf16(unit)) => {
-                let mut units: Vec<u16> =
-                    self.raw.as_chunks().0.iter().copied().map(unit).collect();
-                // A high surrogate waits for the second half of its pair.
-                units.pop_if(|last| (0xd800..0xdc00).contains(last));
-                self.ready = String::from_utf16(&units).map_err(|_| invalid_utf16())?.into();
-                self.raw.drain(..2 * units.len());
-            }
-        }
-        Ok(())
-    }
-}
-
-fn invalid_utf16() -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, "invalid UTF-16 after a UTF-16 byte order mark")
-}
-
-impl<R: Read> Read for Transcoder<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.ready.is_empty() {
-            let read = self.input.read(buffer)?;
-            match self.encoding {
-                Some(Encoding::Bytes) => return Ok(read),
-                _ if read > 0 => {
-                    self.raw.extend_from_slice(&buffer[..read]);
-                    self.convert()?;
-                }
-                _ if self.raw.is_empty() => return Ok(0),
-                Some(Encoding::Utf16(_)) => return Err(invalid_utf16()),
-                None => self.ready.append(&mut self.raw),
-            }
-        }
-        let length = self.ready.as_slice().read(buffer)?;
-        self.ready.drain(..length);
-        Ok(length)
     }
 }
