@@ -7,8 +7,6 @@ pub mod client;
 #[doc(hidden)]
 pub mod crypto;
 #[doc(hidden)]
-pub mod nkey;
-#[doc(hidden)]
 pub mod randomness;
 #[doc(hidden)]
 pub mod text;

@@ -1,47 +1,15 @@
-//! Keys in the text form of NATS. Upstream: `strkey.go` in `nats-io/nkeys`.
+//! The keys that sign claims and logins. A parsed key is one that only its owner can use.
 
 mod points;
 
 use std::fmt;
 
-use crc::{CRC_16_XMODEM, Crc};
-use data_encoding::BASE32_NOPAD;
-use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
+pub use jetwake_nkeys::internals::KeyKind;
+use jetwake_nkeys::internals::KeyPair;
+use ring::signature::{ED25519, UnparsedPublicKey};
 
 use crate::encoding;
 use crate::refusal::Refusal;
-
-const CHECKSUM: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
-const TEXT_LENGTH: usize = 56;
-
-/// The use of a key, which the first letter of its text shows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
-pub enum KeyKind {
-    /// `A`: signs users and the responses of a callout.
-    Account,
-    /// `N`: identifies a server.
-    Server,
-    /// `O`: signs accounts.
-    Operator,
-    /// `U`: identifies a user.
-    User,
-    /// `X`: encrypts, and is called an xkey.
-    Curve,
-}
-
-impl KeyKind {
-    const fn prefix(self) -> u8 {
-        let letter = match self {
-            Self::Account => b'A',
-            Self::Server => b'N',
-            Self::Operator => b'O',
-            Self::User => b'U',
-            Self::Curve => b'X',
-        };
-        (letter - b'A') << 3
-    }
-}
 
 /// A public key. `Display` gives its text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,16 +22,12 @@ impl PublicKey {
     /// Returns `None` unless the text is a key of this kind with a correct checksum. A placeholder such as
     /// 32 zero bytes is no key: its point has a small order, so anyone could sign for it.
     pub fn parse(kind: KeyKind, text: &str) -> Option<Self> {
-        if text.len() != TEXT_LENGTH {
-            return None;
-        }
-        let decoded = BASE32_NOPAD.decode(text.as_bytes()).ok()?;
-        let key = Self { kind, bytes: decoded.get(1..33)?.try_into().ok()? };
+        let bytes = kind.decode_public(text)?;
         let is_usable = match kind {
-            KeyKind::Curve => points::is_curve_key(key.bytes),
-            _ => points::is_signing_key(key.bytes),
+            KeyKind::Curve => points::is_curve_key(bytes),
+            _ => points::is_signing_key(bytes),
         };
-        (is_usable && key.to_string() == text).then_some(key)
+        is_usable.then_some(Self { kind, bytes })
     }
 
     /// Like [`parse`](Self::parse), for a key in this field of claims.
@@ -90,25 +54,22 @@ impl PublicKey {
 
 impl fmt::Display for PublicKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut bytes = [&[self.kind.prefix()], &self.bytes[..]].concat();
-        bytes.extend(CHECKSUM.checksum(&bytes).to_le_bytes());
-        f.write_str(&BASE32_NOPAD.encode(&bytes))
+        f.write_str(&self.kind.encode_public(&self.bytes))
     }
 }
 
 /// A private key that issues tokens.
 #[derive(Debug)]
 pub struct SigningKey {
-    pub(crate) pair: Ed25519KeyPair,
+    pub(crate) pair: KeyPair,
     public: PublicKey,
 }
 
 impl SigningKey {
     /// Derives a key from secret random bytes.
     pub fn new(kind: KeyKind, seed: &[u8; 32]) -> Self {
-        let pair = Ed25519KeyPair::from_seed_unchecked(seed).expect("any 32 bytes are a seed");
-        let bytes = pair.public_key().as_ref().try_into().expect("Ed25519 keys have 32 bytes");
-        Self { pair, public: PublicKey { kind, bytes } }
+        let pair = KeyPair::new(kind, seed);
+        Self { public: PublicKey { kind, bytes: pair.public() }, pair }
     }
 
     /// Signs a server's nonce, as a client does. Returns the signature in base64.

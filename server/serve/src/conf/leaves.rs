@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jetwake::subject::is_valid_filter;
 use jetwake_auth::AccountHashes;
-use jetwake_net::nkey;
+use jetwake_nkeys::internals::{KeyKind, KeyPair};
 
 use super::tls::{client_tls, hub_tls, refuse_if_on, timeout};
 use super::users::{NO_PROXIES, credentials, is_no_login};
@@ -120,7 +120,7 @@ fn urls(setting: &Setting<'_>) -> Result<Vec<HubUrl>> {
 fn signer(setting: &Setting<'_>, block: &mut Block<'_>) -> Result<Option<Signer>> {
     let seed = |key: &Setting<'_>| {
         let seed = key.text()?;
-        let is_valid = nkey::sign(&seed, b"").is_some_and(|(public, _)| public.starts_with('U'));
+        let is_valid = KeyPair::from_seed(&seed).is_some_and(|key| key.kind() == KeyKind::User);
         is_valid
             .then_some(seed)
             .ok_or_else(|| key.error("expected a user's seed, which begins with SU"))

@@ -1,7 +1,7 @@
 //! The credentials with which this server logs in at a hub.
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
-use jetwake_net::nkey;
+use jetwake_nkeys::internals::{KeyPair, split_credentials};
 use jetwake_router::Connect;
 use serde_json::Value;
 
@@ -24,30 +24,26 @@ pub(super) fn log_in(
         login.pass.clone_from(password);
         login.auth_token = user.clone().filter(|_| password.is_none());
     }
-    let signature = match &settings.signer {
+    let key = match &settings.signer {
         None => return Ok(login),
         Some(Signer::Seed(seed)) => {
-            let (key, signature) =
-                nkey::sign(seed, nonce.as_bytes()).ok_or("nkey: expected a seed")?;
-            login.nkey = Some(key);
-            signature
+            let key = KeyPair::from_seed(seed).ok_or("nkey: expected a seed")?;
+            login.nkey = Some(key.public_text());
+            key
         }
         Some(Signer::Credentials(file)) => {
             let fault = |why: &dyn std::fmt::Display| format!("{}: {why}", file.display());
             let opened = std::fs::File::open(file).map_err(|why| fault(&why))?;
             let text = std::io::read_to_string(std::io::Read::take(opened, MAX_CREDENTIALS));
             let text = text.map_err(|why| fault(&why))?;
-            let sign = |(jwt, seed): (&str, &str)| {
-                Some((jwt.into(), nkey::sign(seed, nonce.as_bytes())?.1))
-            };
-            let signed = nkey::split_credentials(&text).and_then(sign);
-            let (jwt, signature) =
-                signed.ok_or_else(|| fault(&"expected a user JWT and an nkey seed"))?;
-            login.jwt = Some(jwt);
-            signature
+            let (jwt, key) = split_credentials(&text)
+                .and_then(|(jwt, seed)| Some((jwt, KeyPair::from_seed(seed)?)))
+                .ok_or_else(|| fault(&"expected a user JWT and an nkey seed"))?;
+            login.jwt = Some(jwt.into());
+            key
         }
     };
-    login.sig = Some(BASE64_URL_SAFE_NO_PAD.encode(signature));
+    login.sig = Some(BASE64_URL_SAFE_NO_PAD.encode(key.sign(nonce.as_bytes())));
     Ok(login)
 }
 

@@ -4,12 +4,12 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use jetwake_nkeys::internals::{KeyPair, split_credentials};
 use serde::Serialize;
 
 use super::urls::UserInfo;
 use super::{NatsAccess, NatsError};
 use crate::LOG;
-use crate::nkey::{sign, split_credentials};
 use crate::transport::pem;
 
 /// The one kind of credentials that a connection uses.
@@ -78,8 +78,8 @@ impl Login {
         let read = |file: &Path| {
             pem::read(file).map_err(|why| NatsError::File { path: file.to_owned(), why })
         };
-        let signed = |file: &Path, seed: &str| {
-            sign(seed, nonce).ok_or_else(|| invalid(file, "expected an nkey seed"))
+        let key_of = |file: &Path, seed: &str| {
+            KeyPair::from_seed(seed).ok_or_else(|| invalid(file, "expected an nkey seed"))
         };
         let mut proof = Proof::default();
         match self {
@@ -89,11 +89,13 @@ impl Login {
                 let Some((jwt, seed)) = split_credentials(&text) else {
                     return Err(invalid(file, "expected a user JWT and an nkey seed"));
                 };
-                (proof.jwt, proof.signature) = (Some(jwt.into()), Some(signed(file, seed)?.1));
+                proof.jwt = Some(jwt.into());
+                proof.signature = Some(key_of(file, seed)?.sign(nonce));
             }
             Self::Nkey(file) => {
-                let (key, signature) = signed(file, read(file)?.trim())?;
-                (proof.nkey, proof.signature) = (Some(key), Some(signature));
+                let key = key_of(file, &read(file)?)?;
+                proof.nkey = Some(key.public_text());
+                proof.signature = Some(key.sign(nonce));
             }
             Self::Token(token) => proof.auth_token = Some(token.clone()),
             Self::User { name, password } => {
