@@ -14,21 +14,20 @@ use jetwake_net::transport::authorities::{
     Authorities, KEYS, Purpose, REVOKED, describe, warn_of_expiry,
 };
 use jetwake_net::transport::pem;
+use jetwake_net::transport::verifier::{ClientPolicy, Verifier};
 use ring::digest::{SHA256, digest};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
 use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{
     ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier,
 };
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{
-    CipherSuite, DigitallySignedStruct, DistinguishedName, Error, ProtocolVersion, RootCertStore,
-    ServerConfig, SignatureScheme,
+    CipherSuite, DistinguishedName, Error, ProtocolVersion, RootCertStore, ServerConfig,
 };
 use tokio_rustls::server::TlsStream;
 use x509_parser::prelude::{X509Certificate, parse_x509_certificate};
@@ -76,56 +75,34 @@ tokio::task_local! {
     static REFUSED: Cell<String>;
 }
 
-/// A verifier that notes whose certificate it refuses.
+/// Accepts the clients of a CA file, and notes whose certificate it refuses.
 #[derive(Debug)]
-struct Naming {
+struct ListenerPolicy {
     chains: Arc<dyn ClientCertVerifier>,
     authorities: Arc<Authorities>,
 }
 
-impl ClientCertVerifier for Naming {
-    fn verify_client_cert(
+impl ClientPolicy for ListenerPolicy {
+    fn check_client(
         &self,
         own: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
+    ) -> Result<(), Error> {
         if self.authorities.lists(own, Purpose::Client, now) {
-            return Ok(ClientCertVerified::assertion());
+            return Ok(());
         }
-        self.chains.verify_client_cert(own, intermediates, now).inspect_err(|_| {
+        self.chains.verify_client_cert(own, intermediates, now).map(drop).inspect_err(|_| {
             _ = REFUSED.try_with(|it| it.set(presented([own].into_iter().chain(intermediates))));
         })
     }
 
-    fn client_auth_mandatory(&self) -> bool {
+    fn requires_certificate(&self) -> bool {
         self.chains.client_auth_mandatory()
     }
 
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+    fn issuers(&self) -> &[DistinguishedName] {
         self.chains.root_hint_subjects()
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chains.supported_verify_schemes()
     }
 }
 
@@ -222,7 +199,8 @@ impl Tls {
                 let chains = verifier
                     .build()
                     .map_err(|why| explain(&format!("{}: {why}", file.display())))?;
-                let verifier = Naming { chains, authorities: Arc::clone(&authorities) };
+                let policy = ListenerPolicy { chains, authorities: Arc::clone(&authorities) };
+                let verifier = Verifier::new(policy, &provider);
                 (builder.with_client_cert_verifier(Arc::new(verifier)), Some(authorities))
             }
         };

@@ -39,6 +39,8 @@ mod serving;
 mod thread;
 pub mod tls;
 mod trust;
+#[doc(hidden)]
+pub mod verifier;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -15,9 +15,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::{self, CertificateError, ClientConfig, ServerConfig, version};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
@@ -27,6 +25,7 @@ use super::expiry::Expiry;
 use super::identity::Identity;
 use super::pem;
 use super::trust::{ANY_SERVER, REVOCATIONS, Trust, explain};
+use super::verifier::{ClientPolicy, ServerPolicy, Verifier};
 use crate::{LOG, wall_clock};
 
 /// The paths of the PEM files that TLS needs.
@@ -87,7 +86,7 @@ pub enum Security {
 pub struct Tls {
     acceptor: TlsAcceptor,
     connector: TlsConnector,
-    trust: Arc<Trust>,
+    verifier: Arc<Verifier<Trust>>,
     authorities: Arc<Authorities>,
     expiries: [Expiry; 2],
     /// The identity in this side's certificate, and the certificate's path.
@@ -125,7 +124,7 @@ impl Security {
         provider.kx_groups = routing.and_then(|it| it.curves.clone()).unwrap_or(provider.kx_groups);
         let provider = Arc::new(provider);
         let authorities = Arc::new(Authorities::load(&files.ca)?);
-        let trust = Arc::new(Trust::new(&files.ca, Arc::clone(&authorities))?);
+        let trust = Trust::new(&files.ca, Arc::clone(&authorities))?;
         let chain = pem::certificates(&files.certificate)?;
         let key = pem::key(&files.key)?;
         let expiries = Expiry::of(files, &chain, &authorities.certificates)?;
@@ -140,21 +139,22 @@ impl Security {
             key: files.key.clone(),
             why,
         };
+        let verifier = Arc::new(Verifier::new(trust, &provider));
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&version::TLS13])
             .map_err(pair)?
-            .with_client_cert_verifier(trust.clone())
+            .with_client_cert_verifier(verifier.clone())
             .with_single_cert(chain.clone(), key.clone_key())
             .map_err(pair)?;
         let client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&version::TLS13])
             .map_err(pair)?
             .dangerous()
-            .with_custom_certificate_verifier(trust.clone())
+            .with_custom_certificate_verifier(verifier.clone())
             .with_client_auth_cert(chain, key)
             .map_err(pair)?;
         let (acceptor, connector) = (Arc::new(server).into(), Arc::new(client).into());
-        let security = Self::Tls(Tls { acceptor, connector, trust, authorities, expiries, own });
+        let security = Self::Tls(Tls { acceptor, connector, verifier, authorities, expiries, own });
         security.warn_of_expiry();
         Ok(security)
     }
@@ -222,19 +222,16 @@ impl Security {
     /// Verifies the certificate of an open connection again, as of the time of its handshake: a
     /// peer that has renewed its certificate since then keeps its connections.
     pub(super) fn recheck(&self, proof: Option<&Proof>) -> Result<(), String> {
-        let Self::Tls(Tls { trust, authorities, .. }) = self else { return Ok(()) };
+        let Self::Tls(Tls { verifier, authorities, .. }) = self else { return Ok(()) };
         let Some(Proof { certificate, intermediates, dialed, verified, .. }) = proof else {
             return Err("this node now requires TLS".into());
         };
-        let error = match dialed {
-            None => trust.verify_client_cert(certificate, intermediates, *verified).err(),
-            Some(name) => {
-                trust.verify_server_cert(certificate, intermediates, name, &[], *verified).err()
-            }
+        let trust = verifier.policy();
+        let checked = match dialed {
+            None => trust.check_client(certificate, intermediates, *verified),
+            Some(name) => trust.check_server(certificate, intermediates, name, *verified),
         };
-        if let Some(error) = error {
-            return Err(explain(&error).unwrap_or_else(|| error.to_string()));
-        }
+        checked.map_err(|error| explain(&error).unwrap_or_else(|| error.to_string()))?;
         let chain = [std::slice::from_ref(certificate), intermediates].concat();
         let check = |purpose| authorities.check(&chain, purpose, *verified);
         check(Purpose::Client).or_else(|why| check(Purpose::Server).map_err(|_| why))
@@ -254,7 +251,7 @@ fn check_own(
     };
     let Some((own, intermediates)) = chain.split_first() else { return Ok(()) };
     let (certificate, ca) = (&files.certificate, files.ca.display());
-    match trust.verify_client_cert(own, intermediates, UnixTime::now()) {
+    match trust.check_client(own, intermediates, UnixTime::now()) {
         Err(rustls::Error::InvalidCertificate(Revoked)) => {
             let why = format!("it is revoked in {ca}");
             return Err(TlsError::file(certificate, "a valid certificate", why));

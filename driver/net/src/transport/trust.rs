@@ -3,31 +3,29 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use tokio_rustls::rustls::client::danger::{
-    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
-};
+use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::client::{
     VerifierBuilderError, WebPkiServerVerifier, verify_server_name,
 };
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
-use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::{
-    AlertDescription, CertificateError, DigitallySignedStruct, DistinguishedName, Error,
-    RootCertStore, SignatureScheme,
+    AlertDescription, CertificateError, DistinguishedName, Error, RootCertStore,
 };
 
 use super::authorities::{Authorities, Purpose};
 use super::identity::Identity;
 use super::pem;
 use super::tls::TlsError;
+use super::verifier::{ClientPolicy, ServerPolicy};
 
 pub(super) const AUTHORITY: &str = "a CA certificate in PEM";
 /// Stands for the name of a server that has yet to give it. No host can have it (RFC 2606).
 pub(super) const ANY_SERVER: &str = "any.jetwake.invalid";
 pub(super) const REVOCATIONS: &str = "valid revocation lists in PEM";
 
-/// The verifiers for both sides of a connection.
+/// The policy for both sides of a connection within a cluster.
 #[derive(Debug)]
 pub(super) struct Trust {
     clients: Arc<dyn ClientCertVerifier>,
@@ -60,101 +58,59 @@ impl Trust {
     }
 }
 
-impl ServerCertVerifier for Trust {
-    fn verify_server_cert(
+impl ServerPolicy for Trust {
+    fn check_server(
         &self,
-        certificate: &CertificateDer<'_>,
+        own: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        ocsp: &[u8],
         now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
+    ) -> Result<(), Error> {
         use CertificateError::{NotValidForName, NotValidForNameContext};
         // rustls checks the name last, after the chain and the revocation lists.
         let mut verified =
-            self.servers.verify_server_cert(certificate, intermediates, name, ocsp, now);
-        if verified.is_err() && self.authorities.lists(certificate, Purpose::Server, now) {
-            verified = verify_server_name(&certificate.try_into()?, name)
-                .map(|()| ServerCertVerified::assertion());
+            self.servers.verify_server_cert(own, intermediates, name, &[], now).map(drop);
+        if verified.is_err() && self.authorities.lists(own, Purpose::Server, now) {
+            verified = verify_server_name(&own.try_into()?, name);
         }
         match verified {
             Err(Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }))
                 if name.to_str() == ANY_SERVER =>
             {
-                Ok(ServerCertVerified::assertion())
+                Ok(())
             }
             result => result,
         }
     }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.servers.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.servers.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.servers.supported_verify_schemes()
-    }
 }
 
-impl ClientCertVerifier for Trust {
-    fn verify_client_cert(
+impl ClientPolicy for Trust {
+    fn check_client(
         &self,
-        certificate: &CertificateDer<'_>,
+        own: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        let as_client = self.clients.verify_client_cert(certificate, intermediates, now);
-        if self.authorities.lists(certificate, Purpose::Client, now) {
-            return Ok(ClientCertVerified::assertion());
-        } else if !as_client.as_ref().is_err_and(is_wrong_purpose) {
+    ) -> Result<(), Error> {
+        if self.authorities.lists(own, Purpose::Client, now) {
+            return Ok(());
+        }
+        let as_client = self.clients.verify_client_cert(own, intermediates, now).map(drop);
+        if !as_client.as_ref().is_err_and(is_wrong_purpose) {
             return as_client;
         }
         // A restricted certificate has the usage serverAuth instead of clientAuth. Version 0.1.0
         // does not know rights, and so rejects it instead of allowing it everything.
-        let marker = Identity::of(certificate).ok().and_then(|holder| holder.rights.marker());
+        let marker = Identity::of(own).ok().and_then(|holder| holder.rights.marker());
         let Some(Ok(marker)) = marker.map(ServerName::try_from) else { return as_client };
-        self.servers.verify_server_cert(certificate, intermediates, &marker, &[], now)?;
-        Ok(ClientCertVerified::assertion())
+        self.servers.verify_server_cert(own, intermediates, &marker, &[], now).map(drop)
     }
 
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+    fn issuers(&self) -> &[DistinguishedName] {
         self.clients.root_hint_subjects()
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.clients.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.clients.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.clients.supported_verify_schemes()
+    fn requires_certificate(&self) -> bool {
+        true
     }
 }
 

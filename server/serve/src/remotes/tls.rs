@@ -4,21 +4,15 @@ use std::sync::Arc;
 
 use jetwake_net::transport::authorities::{Authorities, Purpose};
 use jetwake_net::transport::pem;
+use jetwake_net::transport::verifier::{ServerPolicy, Verifier, system_roots};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tokio_rustls::rustls::client::danger::{
-    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
-};
+use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
-use tokio_rustls::rustls::crypto::{
-    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
-};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio_rustls::rustls::{
-    ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
-};
+use tokio_rustls::rustls::{ClientConfig, Error};
 
 use crate::aside;
 use crate::config::ClientTls;
@@ -33,26 +27,25 @@ enum Issuers {
     File(Authorities),
 }
 
+/// What a hub's certificate must satisfy.
 #[derive(Debug)]
-struct Verifier {
+struct HubPolicy {
     issuers: Issuers,
     pins: Vec<[u8; 32]>,
-    algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
+impl ServerPolicy for HubPolicy {
+    fn check_server(
         &self,
         own: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        ocsp: &[u8],
         now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
+    ) -> Result<(), Error> {
         match &self.issuers {
             Issuers::Any => {}
             Issuers::System(roots) => {
-                _ = roots.verify_server_cert(own, intermediates, name, ocsp, now)?
+                roots.verify_server_cert(own, intermediates, name, &[], now)?;
             }
             Issuers::File(authorities) => {
                 let chain: Vec<_> = [own].into_iter().chain(intermediates).cloned().collect();
@@ -61,31 +54,9 @@ impl ServerCertVerifier for Verifier {
             }
         }
         match is_pinned(&self.pins, Some(own)) {
-            true => Ok(ServerCertVerified::assertion()),
+            true => Ok(()),
             false => Err(Error::General("the hub's key is not in pinned_certs".into())),
         }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
     }
 }
 
@@ -107,21 +78,21 @@ pub(super) fn load(
             Issuers::File(Authorities::load(file).map_err(|why| why.to_string())?)
         }
         None if !is_insecure && is_needed => {
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            let verifier =
-                WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&provider));
+            let verifier = WebPkiServerVerifier::builder_with_provider(
+                system_roots().into(),
+                Arc::clone(&provider),
+            );
             Issuers::System(verifier.build().map_err(|_| "the system has no issuers: set ca_file")?)
         }
         _ => Issuers::Any,
     };
-    let (pins, algorithms) =
-        (settings.pinned_certs.clone(), provider.signature_verification_algorithms);
+    let verifier =
+        Verifier::new(HubPolicy { issuers, pins: settings.pinned_certs.clone() }, &provider);
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(algorithms::versions(settings))
         .map_err(|why| why.to_string())?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Verifier { issuers, pins, algorithms }));
+        .with_custom_certificate_verifier(Arc::new(verifier));
     let ClientTls { cert_file, key_file, .. } = settings;
     if cert_file.as_os_str().is_empty() {
         return Ok(builder.with_no_client_auth());

@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use tokio_rustls::rustls::client::ResolvesClientCert;
 use tokio_rustls::rustls::sign::CertifiedKey;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, SignatureScheme};
+use tokio_rustls::rustls::{ClientConfig, SignatureScheme};
 
 use crate::LOG;
 use crate::transport::pem;
 use crate::transport::tls::TlsError;
 use crate::transport::trust::AUTHORITY;
+use crate::transport::verifier::system_roots;
 
 /// Trusts the system's roots and those in `ca`, and presents the client certificate if any.
 pub(super) fn config(ca: Option<&Path>, own: Option<Files>) -> Result<ClientConfig, TlsError> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let mut roots = system_roots();
     if let Some(ca) = ca {
         for root in pem::certificates(ca)? {
             roots.add(root).map_err(|why| TlsError::file(ca, AUTHORITY, why))?;
