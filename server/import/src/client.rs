@@ -1,85 +1,108 @@
-//! A blocking NATS client of the server in the same process.
+//! Blocking requests to the server in the same process.
 
-use std::io::{Error, ErrorKind, Result};
+use std::collections::VecDeque;
+use std::io::{Error, Result};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::Bytes;
 
 use crate::now;
+
+/// The ID of the subscription to all responses.
+const RESPONSES: usize = 1;
+/// The ID of the one that [`Client::subscribe`] makes.
+const DELIVERIES: usize = 2;
 
 /// Opens connections to the server that the import fills.
 pub trait Dial: Sync {
     /// Connects with all rights in an account, or with `None` in the system account. The connection
     /// has logged in, and takes headers and the status "no responders".
-    fn dial(&self, account: Option<&str>) -> Box<dyn Pipe>;
+    fn dial(&self, account: Option<&str>) -> Box<dyn Connection>;
 
     /// The largest payload that such a connection may send.
     fn max_payload(&self) -> usize;
 }
 
-/// A connection that carries the NATS client protocol.
-pub trait Pipe {
+/// A client's connection to that server.
+pub trait Connection {
     /// A token that no other connection in the cluster has.
     fn token(&self) -> String;
 
-    /// Sends bytes.
-    fn send(&mut self, bytes: &[u8]);
+    /// Subscribes to a filter, under an ID that is not in use.
+    fn subscribe(&self, id: usize, filter: &str);
 
-    /// Returns the server's output, after waiting at most `wait` for some.
+    /// Ends a subscription.
+    fn unsubscribe(&self, id: usize);
+
+    /// Publishes a message. `reply` may be empty.
+    fn publish(&self, subject: &str, reply: &str, payload: &[u8]);
+
+    /// Returns the messages that have arrived. Without any, it waits for at most `wait`.
     ///
     /// # Errors
-    /// The connection is closed.
-    fn receive(&mut self, wait: Duration) -> Result<Vec<u8>>;
+    /// The connection is closed, or the server has sent an error.
+    fn receive(&self, wait: Duration) -> Result<Vec<Message>>;
+}
+
+/// A message that a [`Connection`] has received.
+pub struct Message {
+    /// Its subject.
+    pub subject: String,
+    /// Its reply subject, or empty.
+    pub reply: String,
+    /// Its header block, or empty.
+    pub header: String,
+    /// Its payload.
+    pub payload: Bytes,
 }
 
 pub(crate) struct Client {
-    pipe: Box<dyn Pipe>,
-    input: BytesMut,
+    connection: Box<dyn Connection>,
+    received: VecDeque<Message>,
     prefix: String,
     pub(crate) requests: u64,
 }
 
-pub(crate) struct Message {
-    reply: Option<String>,
-    pub(crate) header: Bytes,
-    pub(crate) payload: Bytes,
-}
-
 impl Client {
-    pub(crate) fn new(mut pipe: Box<dyn Pipe>) -> Self {
-        let prefix = format!("_INBOX.{}.", pipe.token());
-        pipe.send(format!("SUB {prefix}* 1\r\n").as_bytes());
-        Self { pipe, input: BytesMut::new(), prefix, requests: 0 }
+    pub(crate) fn new(connection: Box<dyn Connection>) -> Self {
+        let prefix = format!("_INBOX.{}.", connection.token());
+        connection.subscribe(RESPONSES, &format!("{prefix}*"));
+        Self { connection, received: VecDeque::new(), prefix, requests: 0 }
+    }
+
+    /// The reply subject of the last request.
+    fn inbox(&self) -> String {
+        format!("{}{}", self.prefix, self.requests)
     }
 
     /// Sends a request. Responses to earlier ones are dropped from now on.
     pub(crate) fn send(&mut self, subject: &str, payload: &[u8]) {
         self.requests += 1;
-        let head = format!("PUB {subject} {}{} {}\r\n", self.prefix, self.requests, payload.len());
-        self.pipe.send(&[head.as_bytes(), payload, b"\r\n"].concat());
+        self.connection.publish(subject, &self.inbox(), payload);
     }
 
     /// The next response, or `None` if there is no responder or the time is over.
     pub(crate) fn response(&mut self, wait: Duration) -> Result<Option<Bytes>> {
-        let response = self.message(&format!("{}{}", self.prefix, self.requests), wait)?;
-        Ok(response.filter(|it| !it.header.starts_with(b"NATS/1.0 503")).map(|it| it.payload))
+        let response = self.message(&self.inbox(), wait)?;
+        let response = response.filter(|message| !message.header.starts_with("NATS/1.0 503"));
+        Ok(response.map(|message| message.payload))
     }
 
     /// Subscribes to a new subject, and returns it. There is one such subscription at a time.
-    pub(crate) fn subscribe(&mut self) -> String {
-        let subject = format!("{}{}.own", self.prefix, self.requests);
-        self.pipe.send(format!("SUB {subject} 2\r\n").as_bytes());
+    pub(crate) fn subscribe(&self) -> String {
+        let subject = format!("{}.own", self.inbox());
+        self.connection.subscribe(DELIVERIES, &subject);
         subject
     }
 
-    pub(crate) fn unsubscribe(&mut self) {
-        self.pipe.send(b"UNSUB 2\r\n");
+    pub(crate) fn unsubscribe(&self) {
+        self.connection.unsubscribe(DELIVERIES);
     }
 
     /// Sends an empty response, if the message expects one.
-    pub(crate) fn acknowledge(&mut self, message: &Message) {
-        if let Some(reply) = &message.reply {
-            self.pipe.send(format!("PUB {reply} 0\r\n\r\n").as_bytes());
+    pub(crate) fn acknowledge(&self, message: &Message) {
+        if !message.reply.is_empty() {
+            self.connection.publish(&message.reply, "", b"");
         }
     }
 
@@ -87,41 +110,13 @@ impl Client {
     pub(crate) fn message(&mut self, inbox: &str, wait: Duration) -> Result<Option<Message>> {
         let deadline = now() + wait;
         loop {
-            while let Some(end) = self.input.iter().position(|byte| *byte == b'\n') {
-                let line = String::from_utf8_lossy(&self.input[..end]).into_owned();
-                let number = |it: &str| it.parse::<usize>().or(Err(ErrorKind::InvalidData));
-                let words: Vec<_> = line.split_whitespace().collect();
-                let (subject, reply, header, total) = match words[..] {
-                    ["MSG", subject, _, ref reply @ .., total] => {
-                        (subject, reply.first(), 0, number(total)?)
-                    }
-                    ["HMSG", subject, _, ref reply @ .., header, total] => {
-                        (subject, reply.first(), number(header)?, number(total)?)
-                    }
-                    ["-ERR", ..] => return Err(Error::other(line.trim_end())),
-                    ref other => {
-                        if other == ["PING"] {
-                            self.pipe.send(b"PONG\r\n");
-                        }
-                        self.input.advance(end + 1);
-                        continue;
-                    }
-                };
-                if self.input.len() < end + total + 3 {
-                    break;
-                }
-                let body = self.input.split_to(end + total + 3).freeze().slice(end + 1..);
-                if subject == inbox {
-                    let (header, payload) = (body.slice(..header), body.slice(header..total));
-                    return Ok(Some(Message {
-                        reply: reply.map(|it| (*it).into()),
-                        header,
-                        payload,
-                    }));
+            while let Some(message) = self.received.pop_front() {
+                if message.subject == inbox {
+                    return Ok(Some(message));
                 }
             }
             let Some(left) = deadline.checked_duration_since(now()) else { return Ok(None) };
-            self.input.extend_from_slice(&self.pipe.receive(left)?);
+            self.received = self.connection.receive(left)?.into();
         }
     }
 }

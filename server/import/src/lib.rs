@@ -28,7 +28,7 @@ mod verify;
 use std::fmt::Display;
 use std::path::Path;
 
-pub use client::{Dial, Pipe};
+pub use client::{Connection, Dial, Message};
 pub use convert::{Conversion, ConvertedStream};
 pub use exchange::Board;
 pub use rehearsal::{Obstacle, Rehearsal};

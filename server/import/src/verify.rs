@@ -71,7 +71,7 @@ impl Contents {
             let silence = || Setback::Wait("its verification has stalled".into());
             let chunk = requests.client.message(inbox, CHUNK_TIMEOUT)?.ok_or_else(silence)?;
             if chunk.payload.is_empty() {
-                let status = String::from_utf8_lossy(&chunk.header).replace(char::is_control, "");
+                let status = chunk.header.replace(char::is_control, "");
                 return match reader.finish() {
                     Ok(()) => Ok(()),
                     Err(_) if INTERRUPTIONS.iter().any(|it| status.contains(it)) => {

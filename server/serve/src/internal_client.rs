@@ -3,7 +3,7 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Poll, Waker};
 
 use jetwake_router::{ConnectionId, Router, User};
 
@@ -36,57 +36,85 @@ pub(crate) struct InternalClient {
 }
 
 impl InternalClient {
-    /// Connects as a user, and subscribes to filters. A space and a queue group may follow each.
-    pub(crate) fn connect(shared: &Arc<Shared>, mut user: User, filters: &[&str]) -> Self {
-        user.is_internal = true;
+    /// Connects as a user, without credentials.
+    pub(crate) fn open(shared: &Arc<Shared>, user: User) -> Self {
         let user = Arc::new(user);
         let id = shared.route(|router| router.accept_as(shared.now(), Arc::clone(&user)));
-        let client = Self { shared: Arc::clone(shared), id, user };
+        Self { shared: Arc::clone(shared), id, user }
+    }
+
+    /// Connects as the [server's own](User::is_internal) user, and subscribes to filters.
+    pub(crate) fn connect(shared: &Arc<Shared>, mut user: User, filters: &[&str]) -> Self {
+        user.is_internal = true;
+        let client = Self::open(shared, user);
         for (sid, filter) in filters.iter().enumerate() {
-            client.send(format!("SUB {filter} {sid}\r\n").as_bytes());
+            client.subscribe(sid, filter);
         }
         client
     }
 
-    /// Returns whether the router takes input, or `None` if it has closed the client. It wakes the task
-    /// at any change.
+    /// A space and a queue group may follow the filter.
+    pub(crate) fn subscribe(&self, sid: usize, filter: &str) {
+        self.send(format!("SUB {filter} {sid}\r\n").as_bytes());
+    }
+
+    pub(crate) fn unsubscribe(&self, sid: usize) {
+        self.send(format!("UNSUB {sid}\r\n").as_bytes());
+    }
+
+    /// Returns whether the router takes input, or the reason why it has closed the client. It wakes
+    /// the task at any change.
     fn poll_router<T>(
         &self,
-        context: &Context<'_>,
+        waker: &Waker,
         act: impl FnOnce(&mut Router) -> T,
-    ) -> Option<(bool, T)> {
+    ) -> Result<(bool, T), &'static str> {
         self.shared.with(|state| {
-            state.register(self.id, context.waker());
+            state.register(self.id, waker);
             let router = &mut state.router;
             // A reload has every client checked again.
             if router.take_login(self.id).is_some() {
                 router.admit(self.shared.now(), self.id, Some(Arc::clone(&self.user)));
             }
-            let open =
-                router.connection(self.id).filter(|connection| connection.closed().is_none());
-            Some((open?.wants_input(), act(router)))
+            let connection = router.connection(self.id).ok_or("the connection is removed")?;
+            match connection.closed() {
+                Some(reason) => Err(reason),
+                None => Ok((connection.wants_input(), act(router))),
+            }
         })
+    }
+
+    /// Takes the router's output, and responds to its pings. The router wakes the task when it has more.
+    ///
+    /// # Errors
+    /// The reason why the router has closed the client.
+    pub(crate) fn take_operations(&self, waker: &Waker) -> Result<Vec<Operation>, &'static str> {
+        let (_, output) = self.poll_router(waker, |router| {
+            let output = router.take_output(self.id);
+            router.written(self.id, output.len());
+            output
+        })?;
+        let (mut output, mut operations) = (&output[..], Vec::new());
+        while let Some(operation) = take_operation(&mut output) {
+            if operation == Operation::Ping {
+                self.send(b"PONG\r\n");
+            }
+            operations.push(operation);
+        }
+        Ok(operations)
     }
 
     /// Waits for messages. Returns `None` once the router has closed the client. Cancel safe.
     pub(crate) async fn receive(&self) -> Option<Vec<Incoming>> {
         poll_fn(|context| {
-            let take = |router: &mut Router| {
-                let output = router.take_output(self.id);
-                router.written(self.id, output.len());
-                output
-            };
-            let Some((_, output)) = self.poll_router(context, take) else {
+            let Ok(operations) = self.take_operations(context.waker()) else {
                 return Poll::Ready(None);
             };
-            let (mut output, mut messages) = (&output[..], Vec::new());
-            while let Some(operation) = take_operation(&mut output) {
-                match operation {
-                    Operation::Ping => self.send(b"PONG\r\n"),
-                    Operation::Message(message) => messages.push(message),
-                    Operation::Other => {}
-                }
-            }
+            let messages =
+                Vec::from_iter(operations.into_iter().filter_map(|operation| match operation {
+                    Operation::Message(message) => Some(message),
+                    _ => None,
+                }));
             if messages.is_empty() { Poll::Pending } else { Poll::Ready(Some(messages)) }
         })
         .await
@@ -94,8 +122,8 @@ impl InternalClient {
 
     /// Waits until the router takes more input, or has closed the client.
     pub(crate) async fn ready(&self) {
-        poll_fn(|context| match self.poll_router(context, |_| ()) {
-            Some((false, ())) => Poll::Pending,
+        poll_fn(|context| match self.poll_router(context.waker(), |_| ()) {
+            Ok((false, ())) => Poll::Pending,
             _ => Poll::Ready(()),
         })
         .await;
@@ -121,10 +149,13 @@ impl Drop for InternalClient {
     }
 }
 
+/// An operation that the router has sent.
 #[derive(Debug, PartialEq, Eq)]
-enum Operation {
+pub(crate) enum Operation {
     Ping,
     Message(Incoming),
+    /// With its whole line.
+    Error(String),
     Other,
 }
 
@@ -135,6 +166,7 @@ fn take_operation(output: &mut &[u8]) -> Option<Operation> {
     let words: Vec<_> = line.trim_ascii_end().split(' ').collect();
     let (subject, reply, header_size, size) = match words[..] {
         ["PING"] => return Some(Operation::Ping),
+        ["-ERR", ..] => return Some(Operation::Error(line.trim_ascii_end().into())),
         ["MSG", subject, _, ref reply @ .., size] => (subject, reply, "0", size),
         ["HMSG", subject, _, ref reply @ .., header_size, size] => {
             (subject, reply, header_size, size)
@@ -158,7 +190,7 @@ mod tests {
     #[test]
     fn a_payload_is_never_taken_for_an_operation() {
         let text = "INFO {} |MSG a 1 reply 6|PING||HMSG b 1 12 14|NATS/1.0||hi|\
-            HMSG c 1 16 16|NATS/1.0 503|||PING|";
+            HMSG c 1 16 16|NATS/1.0 503|||PING|-ERR 'a b'|";
         let output = text.replace('|', "\r\n");
         let mut output = output.as_bytes();
         let message = |fields: [&str; 4]| {
@@ -171,6 +203,7 @@ mod tests {
             message(["b", "", "NATS/1.0||", "hi"]),
             message(["c", "", "NATS/1.0 503||", ""]),
             Operation::Ping,
+            Operation::Error("-ERR 'a b'".into()),
         ];
         assert_eq!(Vec::from_iter(std::iter::from_fn(|| take_operation(&mut output))), expected);
     }

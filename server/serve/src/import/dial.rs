@@ -1,13 +1,15 @@
 //! Connects the import's threads to the router.
 
+use std::io;
 use std::sync::{Arc, Weak};
 use std::task::{Wake, Waker};
 use std::time::Duration;
 
-use jetwake_import::{Dial, Pipe};
-use jetwake_router::{ConnectionId, Limits, Role, User};
+use jetwake_import::{Connection, Dial, Message};
+use jetwake_router::{Limits, Role, User};
 
 use crate::config::GLOBAL;
+use crate::internal_client::{Incoming, InternalClient, Operation};
 use crate::shared::Shared;
 
 #[derive(Clone)]
@@ -18,16 +20,15 @@ pub(super) struct Local {
 }
 
 impl Dial for Local {
-    fn dial(&self, account: Option<&str>) -> Box<dyn Pipe> {
+    fn dial(&self, account: Option<&str>) -> Box<dyn Connection> {
         let mut user = User::default();
         user.role = if account.is_some() { Role::Application } else { Role::System };
         user.account = account.filter(|name| *name != GLOBAL).unwrap_or_default().into();
-        let id = self.shared.with(|state| {
-            let id = state.router.accept_as(self.shared.now(), user.into());
-            state.register(id, &Waker::from(Arc::new(Unpark(std::thread::current()))));
-            id
-        });
-        Box::new(LocalPipe { local: self.clone(), id })
+        Box::new(Blocking {
+            client: InternalClient::open(&self.shared, user),
+            waker: Arc::new(Unpark(std::thread::current())).into(),
+            running: self.running.clone(),
+        })
     }
 
     fn max_payload(&self) -> usize {
@@ -44,39 +45,48 @@ impl Wake for Unpark {
     }
 }
 
-struct LocalPipe {
-    local: Local,
-    id: ConnectionId,
+/// A client that parks its thread while it waits.
+struct Blocking {
+    client: InternalClient,
+    waker: Waker,
+    running: Weak<()>,
 }
 
-impl Pipe for LocalPipe {
+impl Connection for Blocking {
     fn token(&self) -> String {
         format!("{:016x}", jetwake_net::randomness::draw())
     }
 
-    fn send(&mut self, bytes: &[u8]) {
-        let shared = &self.local.shared;
-        shared.with(|state| state.router.receive(shared.now(), self.id, bytes));
+    fn subscribe(&self, id: usize, filter: &str) {
+        self.client.subscribe(id, filter);
     }
 
-    fn receive(&mut self, wait: Duration) -> std::io::Result<Vec<u8>> {
-        let (output, closed) = self.local.shared.with(|state| {
-            let output = state.router.take_output(self.id);
-            state.router.written(self.id, output.len());
-            (output, state.router.connection(self.id).and_then(|it| it.closed()))
-        });
-        let stopped = (self.local.running.strong_count() == 0).then_some("the server stops");
-        if let Some(reason) = closed.or(stopped) {
-            return Err(std::io::Error::other(reason));
-        } else if output.is_empty() {
+    fn unsubscribe(&self, id: usize) {
+        self.client.unsubscribe(id);
+    }
+
+    fn publish(&self, subject: &str, reply: &str, payload: &[u8]) {
+        self.client.publish(subject, reply, "", payload);
+    }
+
+    fn receive(&self, wait: Duration) -> io::Result<Vec<Message>> {
+        let operations = self.client.take_operations(&self.waker).map_err(io::Error::other)?;
+        if self.running.strong_count() == 0 {
+            return Err(io::Error::other("the server stops"));
+        }
+        let mut messages = Vec::new();
+        for operation in operations {
+            match operation {
+                Operation::Message(Incoming { subject, reply, header, payload }) => {
+                    messages.push(Message { subject, reply, header, payload: payload.into() });
+                }
+                Operation::Error(line) => return Err(io::Error::other(line)),
+                Operation::Ping | Operation::Other => {}
+            }
+        }
+        if messages.is_empty() {
             std::thread::park_timeout(wait);
         }
-        Ok(output)
-    }
-}
-
-impl Drop for LocalPipe {
-    fn drop(&mut self) {
-        self.local.shared.with(|state| state.remove(self.id));
+        Ok(messages)
     }
 }
