@@ -145,7 +145,7 @@ fn check_groups(
     if let Some((engine, to)) = walk.copy.zip(salvage) {
         engine.close().map_err(into_error)?;
         copy_key.iter().try_for_each(|key| key.write(to))?;
-        let format = copy_key.map_or(Format::Plain, |_| Format::Encrypted);
+        let format = copy_key.map_or(Format::PLAIN, |_| Format::ENCRYPTED);
         data_dir::complete_copy(dir, to, format)?;
     }
     Ok(walk.checked)

@@ -4,13 +4,15 @@ use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use super::codec::Cipher;
 use super::engine::{KEPT_FOR_START, RESERVE};
 use super::failure::{is_full, unless_corrupt};
 use super::files::{create_private, private_file};
 use super::keys::DataKey;
-use super::volume::unless_missing;
-use super::{DiskError, LOG, generations};
+use super::volume::{Directory, Volume, unless_missing};
+use super::{DiskError, LOG, generations, migrate};
 
 const LOCK: &str = "lock";
 const FORMAT: &str = "format";
@@ -18,62 +20,35 @@ const FORMAT: &str = "format";
 const SERVER: &str = "server";
 /// A newly created file system contains this directory.
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
-/// The subdirectories of format 2.
-const LEGACY_DIRECTORIES: [&str; 5] = ["log", "store", "votes", "standing", "snapshots"];
 /// The subdirectory with all data.
 pub(super) const SEGMENTS: &str = "segments";
 
-/// The contents of `format`. The number increases with every change that older releases cannot
-/// read, including a new kind of entry in a log. A start gives a directory the current format.
+/// The contents of `format`. A start gives a directory the current format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Format {
-    /// The format that a start converts.
-    Legacy,
-    Third,
-    Fourth,
-    FourthEncrypted,
-    Fifth,
-    FifthEncrypted,
-    Sixth,
-    SixthEncrypted,
-    Plain,
-    Encrypted,
+pub(super) struct Format {
+    /// Increases with every change that older releases cannot read, including a new kind of entry in a log.
+    pub(super) number: u8,
+    pub(super) is_encrypted: bool,
 }
 
 impl Format {
-    const ALL: [Self; 10] = [
-        Self::Legacy,
-        Self::Third,
-        Self::Fourth,
-        Self::FourthEncrypted,
-        Self::Fifth,
-        Self::FifthEncrypted,
-        Self::Sixth,
-        Self::SixthEncrypted,
-        Self::Plain,
-        Self::Encrypted,
-    ];
+    const OLDEST: u8 = 2;
+    const OLDEST_ENCRYPTED: u8 = 4;
+    const CURRENT: u8 = 7;
+    pub(super) const PLAIN: Self = Self { number: Self::CURRENT, is_encrypted: false };
+    pub(super) const ENCRYPTED: Self = Self { number: Self::CURRENT, is_encrypted: true };
 
-    const fn text(self) -> &'static str {
-        match self {
-            Self::Legacy => "jetwake disk 2\n",
-            Self::Third => "jetwake disk 3\n",
-            Self::Fourth => "jetwake disk 4\n",
-            Self::FourthEncrypted => "jetwake disk 4 encrypted\n",
-            Self::Fifth => "jetwake disk 5\n",
-            Self::FifthEncrypted => "jetwake disk 5 encrypted\n",
-            Self::Sixth => "jetwake disk 6\n",
-            Self::SixthEncrypted => "jetwake disk 6 encrypted\n",
-            Self::Plain => "jetwake disk 7\n",
-            Self::Encrypted => "jetwake disk 7 encrypted\n",
-        }
+    /// Every format that a release has written.
+    fn known() -> impl Iterator<Item = Self> {
+        let from = |oldest, is_encrypted| {
+            (oldest..=Self::CURRENT).map(move |number| Self { number, is_encrypted })
+        };
+        from(Self::OLDEST, false).chain(from(Self::OLDEST_ENCRYPTED, true))
     }
 
-    pub(super) const fn is_encrypted(self) -> bool {
-        matches!(
-            self,
-            Self::FourthEncrypted | Self::FifthEncrypted | Self::SixthEncrypted | Self::Encrypted
-        )
+    fn text(self) -> String {
+        let suffix = if self.is_encrypted { " encrypted" } else { "" };
+        format!("jetwake disk {}{suffix}\n", self.number)
     }
 }
 
@@ -97,9 +72,7 @@ impl DataDir {
     pub(super) fn open(path: &Path) -> Result<Self, DiskError> {
         make_dir(path).map_err(|error| DiskError::io(path, error))?;
         // Taking the lock writes to the directory.
-        if !cfg!(feature = "format-2") && is_legacy(path)? {
-            return Err(DiskError::NeedsConversion { folder: path.to_owned() });
-        }
+        migrate::check_supported(path)?;
         let lock = lock(path)?;
         check_format(path)?;
         sync_dir(path).map_err(|error| DiskError::io(path, error))?;
@@ -119,7 +92,9 @@ impl DataDir {
                 let why = "No such file: expected the data directory of one server";
                 return Err(DiskError::io(&file, io::Error::new(io::ErrorKind::NotFound, why)));
             }
-            Some(old @ Format::Legacy) => return Err(other_format(file, old.text().as_bytes())),
+            Some(old) if migrate::is_needed_by(old) => {
+                return Err(other_format(file, old.text().as_bytes()));
+            }
             Some(_) => {}
         }
         match File::open(path.join(LOCK)) {
@@ -142,27 +117,14 @@ impl DataDir {
 
     /// Durably marks the directory as having the current format, and stores its key if it has one.
     pub(super) fn set_format(&self, key: Option<&DataKey>) -> Result<(), DiskError> {
-        key.map_or_else(|| set_format(&self.path, Format::Plain), |key| key.store(&self.path))
+        key.map_or_else(|| set_format(&self.path, Format::PLAIN), |key| key.store(&self.path))
     }
 
-    /// Returns the directory of the segments, after creating it if necessary.
-    pub(super) fn segments(&self) -> Result<PathBuf, DiskError> {
+    /// Returns the volume of the segments, after creating its directory if necessary.
+    pub(super) fn volume(&self, cipher: Option<Cipher>) -> Result<Arc<dyn Volume>, DiskError> {
         let path = self.path.join(SEGMENTS);
         make_dir(&path).map_err(|error| DiskError::io(&path, error))?;
-        Ok(path)
-    }
-}
-
-/// Deletes the files of format 2 from a directory that has the current format.
-pub(super) fn remove_legacy_files(dir: &Path) {
-    for path in LEGACY_DIRECTORIES.map(|name| dir.join(name)) {
-        let Ok(found) = fs::symlink_metadata(&path) else { continue };
-        if found.is_symlink() {
-            // The target may hold more than this node's files.
-            tracing::warn!(target: LOG, "{}: this link and its files are no longer used; delete them to free the space", path.display());
-        } else if let Err(error) = fs::remove_dir_all(&path) {
-            tracing::warn!(target: LOG, "{}: cannot delete these files, which are no longer used: {error}", path.display());
-        }
+        Ok(Arc::new(Directory::new(path, cipher)))
     }
 }
 
@@ -293,7 +255,7 @@ fn write_server(dir: &Path, name: &str) -> Result<(), DiskError> {
 
 fn other_format(file: PathBuf, found: &[u8]) -> DiskError {
     let found = String::from_utf8_lossy(&found[..found.len().min(64)]).into_owned();
-    DiskError::Format { file, found, expected: Format::Plain.text() }
+    DiskError::Format { file, found, expected: Format::PLAIN.text() }
 }
 
 /// The format of a directory, or `None` if it has no `format` file.
@@ -305,13 +267,13 @@ pub(super) fn format(dir: &Path) -> Result<Option<Format>, DiskError> {
         corrupt => read(&backup)?.or(corrupt),
     };
     let Some(found) = found else { return Ok(None) };
-    let known = Format::ALL.into_iter().find(|format| format.text().as_bytes() == found);
+    let known = Format::known().find(|format| format.text().as_bytes() == found);
     known.map(Some).ok_or_else(|| other_format(path, &found))
 }
 
-/// Whether the directory has format 2.
-pub(super) fn is_legacy(dir: &Path) -> Result<bool, DiskError> {
-    Ok(format(dir)? == Some(Format::Legacy))
+/// Whether the format of a directory says that it is encrypted.
+pub(super) fn is_encrypted(dir: &Path) -> Result<bool, DiskError> {
+    Ok(format(dir)?.is_some_and(|format| format.is_encrypted))
 }
 
 /// Accepts the known formats, and gives an empty directory the plain one.
@@ -329,7 +291,7 @@ fn check_format(dir: &Path) -> Result<(), DiskError> {
             });
         }
     }
-    set_format(dir, Format::Plain)
+    set_format(dir, Format::PLAIN)
 }
 
 /// Durably sets the format.

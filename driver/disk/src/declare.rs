@@ -1,18 +1,17 @@
 //! Marks the data directory of a stopped node as restored from a snapshot.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use jetwake::DeclaredRestore;
 
 use crate::DiskError;
 use crate::check::Inspection;
-use crate::data_dir::{self, DataDir, Format};
+use crate::data_dir::{self, DataDir};
 use crate::engine::{Engine, Outputs, Sizes};
 use crate::failure::into_error;
 use crate::generations::GenerationsFile;
 use crate::keys::Encryption;
-use crate::volume::{Directory, Volume};
+use crate::volume::Volume;
 
 /// Stores a [`DeclaredRestore`] in a data directory, and returns the number of its replicas. Repeat the
 /// call if it was interrupted.
@@ -27,10 +26,10 @@ pub fn declare_restore(
     // Opening would create a missing directory.
     drop(DataDir::inspect(dir)?);
     let locked = DataDir::open(dir)?;
-    let encrypted = data_dir::format(dir)?.is_some_and(Format::is_encrypted);
+    let encrypted = data_dir::is_encrypted(dir)?;
     let Inspection { key, volume, .. } = Inspection::of(dir, encryption.filter(|_| encrypted))?;
     locked.set_format(key.as_ref())?;
-    let volume = Arc::new(Directory::new(locked.segments()?, volume.cipher()));
+    let volume = locked.volume(volume.cipher())?;
     let sizes = Sizes::of(volume.space());
     let mut engine = Engine::start(volume, sizes, &[], Outputs::discarded())?;
     let replicas = engine.declare_restore(declaration).map_err(into_error)?;

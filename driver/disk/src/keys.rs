@@ -165,8 +165,7 @@ impl DataKey {
         for path in FILES.map(|name| dir.join(name)) {
             copies.extend(data_dir::read(&path)?);
         }
-        let encrypted =
-            !copies.is_empty() || data_dir::format(dir)?.is_some_and(Format::is_encrypted);
+        let encrypted = !copies.is_empty() || data_dir::is_encrypted(dir)?;
         let Some(encryption) = encryption else {
             return match encrypted {
                 true => refuse("it is encrypted, and no key is set"),
@@ -207,7 +206,7 @@ impl DataKey {
             self.write(dir)?;
             tracing::info!(target: LOG, "data directory {}: only the configured key opens it from now on", dir.display());
         }
-        data_dir::set_format(dir, Format::Encrypted)
+        data_dir::set_format(dir, Format::ENCRYPTED)
     }
 
     /// Durably writes both files.

@@ -44,7 +44,6 @@ mod index;
 mod keys;
 mod lone_commit;
 mod memory_lane;
-#[cfg(feature = "format-2")]
 mod migrate;
 mod outage;
 mod pages;
@@ -104,7 +103,6 @@ use self::memory_lane::{MemoryLane, MemoryStorage};
 use self::read_pool::ReadPool;
 use self::reader::{Job, log_failed_deletion};
 use self::slices::Freer;
-use self::volume::{Directory, Volume};
 use self::worker::Worker;
 use self::write_thread::SharedEngine;
 
@@ -140,7 +138,7 @@ pub enum DiskError {
         /// The start of its contents.
         found: String,
         /// The contents that this release writes.
-        expected: &'static str,
+        expected: String,
     },
     /// The directory is not empty, but has no `format` file.
     #[error("{}: found {file:?} but no file `format`: not a data directory", folder.display())]
@@ -273,8 +271,8 @@ impl Disk {
     /// group's index in `groups` is its [`GroupId`].
     ///
     /// This reads the index, not the records and messages, which are verified whenever they are
-    /// read, and slowly in the background. With the default feature `format-2`, a directory of the
-    /// previous format is converted first, which copies all its data.
+    /// read, and slowly in the background. With the feature `format-2`, a directory of
+    /// that format is converted first, which copies all its data.
     ///
     /// The disk threads call `report` with each later event. It must not block. It may use an
     /// unbounded queue, because each command produces at most one event. The disk also
@@ -334,16 +332,9 @@ impl Disk {
         let dir = DataDir::open(dir)?;
         let key = DataKey::unlock(dir.path(), encryption)?;
         owner.map_or(Ok(()), |owner| dir.claim(owner.name))?;
-        let segments = dir.segments()?;
-        let volume =
-            |cipher| -> Arc<dyn Volume> { Arc::new(Directory::new(segments.clone(), cipher)) };
-        #[cfg(feature = "format-2")]
-        if data_dir::is_legacy(dir.path())? {
-            migrate::convert(&dir, &volume(None), groups)?;
-        }
+        migrate::run(&dir, groups)?;
+        let volume = dir.volume(key.as_ref().map(DataKey::cipher))?;
         dir.set_format(key.as_ref())?;
-        let volume = volume(key.as_ref().map(DataKey::cipher));
-        data_dir::remove_legacy_files(dir.path());
         files::restrict_all(dir.path());
         let (generations_file, found_generations) = generations::GenerationsFile::open(dir.path())?;
 

@@ -16,13 +16,15 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 
+use self::stripe::Growing;
 pub(crate) use self::stripe::LANES;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use self::stripe::SECTORS;
-use self::stripe::{Growing, Layout, Stripe};
+pub(crate) use self::stripe::{Layout, Stripe};
 pub(crate) use self::writer::ParityWriter;
 use crate::LOG;
 use crate::failure::{is_full, unless_corrupt};
+use crate::migrate::parity_1;
 use crate::segment::{self, Seed};
 use crate::volume::{File, Volume, read_around_bad_sectors, unless_missing, write_zeros};
 
@@ -39,7 +41,7 @@ pub(crate) fn number(file: &str) -> Option<u32> {
 /// The bytes that a bad sector should have.
 pub(crate) struct Patch {
     pub(crate) offset: u64,
-    bytes: Vec<u8>,
+    pub(crate) bytes: Vec<u8>,
 }
 
 /// Reads a range of a segment, with patches in place of the sectors that they restore.
@@ -70,27 +72,14 @@ fn stripe_of(layout: Layout, number: u64, segment: &[u8]) -> Stripe {
 }
 
 /// The bytes of a slot, or none if it is unreadable.
-fn read_slot(file: &dyn File, layout: Layout, slot: u64) -> io::Result<Vec<u8>> {
+pub(crate) fn read_slot(file: &dyn File, layout: Layout, slot: u64) -> io::Result<Vec<u8>> {
     Ok(unless_corrupt(file.read(slot * layout.slot(), layout.slot() as usize))?.unwrap_or_default())
-}
-
-/// The layout of a file, as its first valid slot shows.
-fn layout_of(file: &dyn File, current: Layout) -> io::Result<Layout> {
-    for slot in 0..file.length()? / current.slot() {
-        let bytes = read_slot(file, current, slot)?;
-        for layout in [current, Layout { lanes: 1, ..current }] {
-            if Stripe::decode(layout, &bytes).is_some() {
-                return Ok(layout);
-            }
-        }
-    }
-    Ok(current)
 }
 
 /// The stored parity of a segment. Its methods fail only for errors that do not indicate corruption.
 pub(crate) struct Parity<'a> {
     volume: &'a dyn Volume,
-    layout: Layout,
+    pub(crate) layout: Layout,
     file: Option<Box<dyn File>>,
 }
 
@@ -99,7 +88,7 @@ impl<'a> Parity<'a> {
         let mut layout = Layout { segment, seed, sector: volume.sector(), lanes: LANES };
         let file = unless_missing(volume.open(&name(segment)))?;
         if let Some(file) = &file {
-            layout = layout_of(&**file, layout)?;
+            layout = parity_1::layout_of(&**file, layout)?;
         }
         Ok(Self { volume, layout, file })
     }
@@ -163,7 +152,7 @@ impl<'a> Parity<'a> {
         Ok(verified)
     }
 
-    fn rewrite(&self, segment: &dyn File, Patch { offset, bytes }: &Patch) {
+    pub(crate) fn rewrite(&self, segment: &dyn File, Patch { offset, bytes }: &Patch) {
         // An unreadable sector can be written only as a whole. Zeros may fill it only if the segment
         // ends with the patch: the writer may have appended to it, and closed the stripe, meanwhile.
         let closed = self.closed(self.layout.stripe_at(*offset)).ok().flatten();
@@ -175,24 +164,6 @@ impl<'a> Parity<'a> {
         };
         let path = self.volume.path().join(segment::name(self.layout.segment));
         tracing::warn!(target: LOG, "{} at byte {offset}: a bad sector was restored from parity, {sequel}; check the disk", path.display());
-    }
-
-    /// Gives up parity of the first version, after writing the sectors that it restores. The stripes
-    /// change, and the file is not replaced atomically. Returns those sectors, which may still be bad.
-    fn upgrade(&mut self, segment: &dyn File, end: u64) -> io::Result<Vec<Patch>> {
-        if self.layout.lanes == LANES {
-            return Ok(Vec::new());
-        }
-        let mut patches = self.patches(segment, &(0..end))?.unwrap_or_default();
-        for patch in &mut patches {
-            patch.bytes.truncate(end.saturating_sub(patch.offset) as usize);
-            self.rewrite(segment, patch);
-        }
-        if !patches.is_empty() {
-            segment.sync()?;
-        }
-        self.layout.lanes = LANES;
-        Ok(patches)
     }
 
     /// The parity of a stripe up to `end`. It reads only what the stored parity does not cover.
@@ -215,7 +186,7 @@ impl<'a> Parity<'a> {
 
     /// Computes the missing, corrupt or outdated parity of an ended segment with this length.
     pub(crate) fn complete(mut self, segment: &dyn File, length: u64) -> io::Result<()> {
-        let patches = self.upgrade(segment, length)?;
+        let patches = parity_1::give_up(&mut self, segment, length)?;
         let mut closed = Vec::new();
         let mut is_complete = true;
         for number in self.layout.stripes_before(length) {

@@ -4,10 +4,10 @@ use std::path::Path;
 
 use super::groups::discard_unused;
 use super::{Inspection, SettledReplica, StreamReplica, check_groups};
-use crate::data_dir::{self, DataDir};
+use crate::data_dir::DataDir;
 use crate::keys::Encryption;
 use crate::state::Group;
-use crate::{Disk, DiskError, Owner};
+use crate::{Disk, DiskError, Owner, migrate};
 
 /// Copies the replicas of these streams to the new directory `to`, where they stay readable while a
 /// node runs on `dir`. With a key, the copy is encrypted. Returns the copies with their groups' names.
@@ -20,7 +20,7 @@ pub fn copy_configured(
     encryption: Option<&Encryption>,
     to: &Path,
 ) -> Result<Vec<(String, SettledReplica)>, DiskError> {
-    if !data_dir::is_legacy(dir)? {
+    if !migrate::is_needed(dir)? {
         // A start would go on without a lost index.
         let _lock = DataDir::inspect(dir)?;
         Inspection::of(dir, encryption)?;

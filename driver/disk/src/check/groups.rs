@@ -2,7 +2,6 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use jetwake::command::Message;
@@ -15,7 +14,7 @@ use jetwake::wire::{EntryKind, StreamOp};
 use super::Inspection;
 use crate::DiskError;
 use crate::blocks::Block;
-use crate::data_dir::{self, DataDir, Format};
+use crate::data_dir::{self, DataDir};
 use crate::engine::{Engine, Outputs, Sizes};
 use crate::failure::into_error;
 use crate::keys::Encryption;
@@ -23,7 +22,7 @@ use crate::placement::{Assignments, records_after};
 use crate::reader::{BlockSource, Reader, Source, Wanted};
 use crate::restore::Restored;
 use crate::state::{Group, State};
-use crate::volume::{Directory, Volume};
+use crate::volume::Volume;
 
 pub(super) fn refusal(dir: &Path, name: &str, why: &str) -> DiskError {
     DiskError::io(dir, io::Error::other(format!("group {name}: {why}")))
@@ -134,7 +133,7 @@ pub(super) fn discard_unused(
     // Opening would create a missing directory.
     drop(DataDir::inspect(dir)?);
     let locked = DataDir::open(dir)?;
-    let encrypted = data_dir::format(dir)?.is_some_and(Format::is_encrypted);
+    let encrypted = data_dir::is_encrypted(dir)?;
     let Inspection { key, volume, restored } =
         Inspection::of(dir, encryption.filter(|_| encrypted))?;
     let (state, group) = find(dir, &restored, name)?;
@@ -152,7 +151,7 @@ pub(super) fn discard_unused(
         return Err(refusal(dir, name, why));
     }
     locked.set_format(key.as_ref())?;
-    let volume = Arc::new(Directory::new(locked.segments()?, volume.cipher()));
+    let volume = locked.volume(volume.cipher())?;
     let sizes = Sizes::of(volume.space());
     let mut engine = Engine::start(volume, sizes, &[], Outputs::discarded())?;
     engine.erase(name);

@@ -27,17 +27,17 @@ pub(super) const SIDES: u64 = 2;
 
 /// The sizes and checksums of one segment's parity.
 #[derive(Clone, Copy)]
-pub(super) struct Layout {
-    pub(super) segment: u32,
-    pub(super) seed: Seed,
-    pub(super) sector: usize,
+pub(crate) struct Layout {
+    pub(crate) segment: u32,
+    pub(crate) seed: Seed,
+    pub(crate) sector: usize,
     /// [`LANES`], or one in the first version of the file.
-    pub(super) lanes: u64,
+    pub(crate) lanes: u64,
 }
 
 impl Layout {
     /// The length of an encoded [`Stripe`].
-    pub(super) const fn slot(self) -> u64 {
+    pub(crate) const fn slot(self) -> u64 {
         (8 + 4 * SECTORS + self.sector + 8) as u64
     }
 
@@ -78,7 +78,7 @@ fn xor(into: &mut [u8], bytes: &[u8]) {
 
 /// The parity of the first `length` bytes of a stripe.
 #[derive(Clone)]
-pub(super) struct Stripe {
+pub(crate) struct Stripe {
     layout: Layout,
     pub(super) number: u64,
     length: usize,
@@ -113,7 +113,7 @@ impl Stripe {
         out
     }
 
-    pub(super) fn decode(layout: Layout, slot: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(layout: Layout, slot: &[u8]) -> Option<Self> {
         let (mut fields, sum) = slot.split_last_chunk()?;
         if layout.sum(fields) != u64::from_le_bytes(*sum) {
             return None;

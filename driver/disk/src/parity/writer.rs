@@ -9,6 +9,7 @@ use super::stripe::{Growing, LANES, Layout, SIDES, Stripe};
 use super::{Parity, name};
 use crate::LOG;
 use crate::chore::{Chore, Chores};
+use crate::migrate::parity_1;
 use crate::segment::{Position, Seed};
 use crate::volume::{File, Volume};
 
@@ -63,7 +64,7 @@ impl ParityWriter {
         seed: Seed,
     ) -> io::Result<Self> {
         let mut parity = Parity::open(&**volume, end.segment, seed)?;
-        let patches = parity.upgrade(segment, end.offset)?;
+        let patches = parity_1::give_up(&mut parity, segment, end.offset)?;
         let mut closed = Vec::new();
         let mut open = Vec::new();
         // Stripes become full in the order of their numbers.
