@@ -76,6 +76,16 @@ pub(crate) fn read_slot(file: &dyn File, layout: Layout, slot: u64) -> io::Resul
     Ok(unless_corrupt(file.read(slot * layout.slot(), layout.slot() as usize))?.unwrap_or_default())
 }
 
+/// Durably overwrites a part of a parity file.
+fn shred(file: &dyn File, from: u64, to: u64) -> io::Result<()> {
+    match write_zeros(file, from, to) {
+        // The file may have holes.
+        Err(error) if is_full(&error) => {}
+        written => written?,
+    }
+    file.sync()
+}
+
 /// The stored parity of a segment. Its methods fail only for errors that do not indicate corruption.
 pub(crate) struct Parity<'a> {
     volume: &'a dyn Volume,
@@ -107,8 +117,12 @@ impl<'a> Parity<'a> {
 
     fn stripe(&self, number: u64) -> io::Result<Option<Stripe>> {
         let open = |side| self.slot(self.layout.open_slot(number, side), number);
+        let spare = self.slot(self.layout.spare_slot(number), number)?;
         // In this order, because the writer may close the stripe meanwhile.
-        Ok([open(0)?, open(1)?, self.closed(number)?].into_iter().flatten().max_by_key(Stripe::end))
+        Ok([spare, open(0)?, open(1)?, self.closed(number)?]
+            .into_iter()
+            .flatten()
+            .max_by_key(Stripe::end))
     }
 
     /// Computes the bad sectors in a range. Returns `None` if the range has no parity.
@@ -240,7 +254,12 @@ impl<'a> Parity<'a> {
                 file.write(offset, &[sector])?;
             }
         }
-        file.truncate(new.len() as u64)?;
+        // Spare slots may follow. They reveal bytes of the segment, which an erasure must leave nowhere.
+        let (end, length) = (new.len() as u64, file.length()?);
+        if length > end {
+            shred(&*file, end, length)?;
+        }
+        file.truncate(end)?;
         file.sync()?;
         if created {
             volume.sync()?;
@@ -252,12 +271,7 @@ impl<'a> Parity<'a> {
     pub(crate) fn delete(self, shreds: bool) -> io::Result<()> {
         let Some(file) = self.file else { return Ok(()) };
         if shreds {
-            match write_zeros(&*file, 0, file.length()?) {
-                // The file may have holes.
-                Err(error) if is_full(&error) => {}
-                written => written?,
-            }
-            file.sync()?;
+            shred(&*file, 0, file.length()?)?;
         }
         self.volume.remove(&name(self.layout.segment))
     }
@@ -270,9 +284,9 @@ mod tests {
     use jetwake::internals::Random;
 
     use super::*;
-    use crate::chore::Chores;
+    use crate::chore::{Chores, Deferred};
     use crate::segment::Position;
-    use crate::simulated::Simulated;
+    use crate::simulated::{Files, Simulated};
 
     fn noise(length: usize) -> Vec<u8> {
         let mut random = Random::new(1);
@@ -344,6 +358,33 @@ mod tests {
             upgrade(&cut);
             assert!(read_with_damage(&cut, sector..5 * sector) == bytes);
         }
+    }
+
+    #[test]
+    fn a_spare_slot_is_overwritten_before_it_is_cut_off() {
+        let volume = Simulated::default();
+        let mut writer = ParityWriter::create(Arc::new(volume.clone()), 1, Seed(0));
+        writer.append(b"first");
+        writer.write();
+        let never_run = Deferred::default();
+        writer.begin_sync(&never_run.chores());
+        writer.append(b"secret");
+        writer.write();
+        writer.finish(&Chores::inline());
+        // The parity of a single sector is its complement.
+        let revealing = b"secret".map(|byte| !byte);
+        let length_and_copies = |files: &Files| {
+            let (_, bytes) = files.contents().find(|(file, _)| *file == name(1)).unwrap();
+            (bytes.len(), memchr::memmem::find_iter(bytes, &revealing).count())
+        };
+        let (length, copies) = length_and_copies(&volume.files());
+        assert_eq!(copies, 2, "the closed slot and the spare one");
+
+        volume.files().history = Some(Vec::new());
+        Parity::open(&volume, 1, Seed(0)).unwrap().replace(b"first\0\0\0\0\0\0").unwrap();
+        let history = volume.files().history.take().unwrap();
+        assert!(history.iter().any(|files| length_and_copies(files) == (length, 0)));
+        assert!(length_and_copies(&volume.files()).0 < length);
     }
 
     #[test]

@@ -71,10 +71,15 @@ fn a_commit_during_the_fsync_of_the_parity_gets_its_parity_afterwards() {
     let (before, steps) = (parity(&rig), workload.steps.len());
     workload.append(0, vec![2; 1000].into());
     run(&mut rig, &workload, steps);
-    assert!(parity(&rig) == before, "a slot that is or becomes the durable one was overwritten");
+    let after = parity(&rig);
+    assert!(
+        after.starts_with(&before),
+        "a slot that is or becomes the durable one was overwritten"
+    );
 
     rig.chores.run();
     rig.engine.work();
+    assert!(!parity(&rig).starts_with(&before), "the stripe is only in its spare slot");
     let mut killed = rig.volume.files().clone();
     killed.break_page(&segment::name(1), 0);
     assert!(Rig::start(killed).contents() == workload.result());

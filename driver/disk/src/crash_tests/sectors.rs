@@ -127,6 +127,48 @@ fn a_power_cut_keeps_the_parity_of_what_preceded_the_last_tick() {
 }
 
 #[test]
+fn a_kill_during_the_fsync_of_the_parity_leaves_every_commit_with_parity() {
+    let (mut workload, mut rig) = (Workload::new(1), start(Files::default()));
+    rig.has_slow_chores = true;
+    workload.append(0, vec![1; 1000].into());
+    [Step::Commit, Step::Tick].into_iter().for_each(|step| workload.push(step));
+    run(&mut rig, &workload, 0);
+    // The first record shares a sector with the one above, and the second reaches every stripe.
+    for length in [1000, parity::LANES as usize * SECTOR] {
+        let before = workload.steps.len();
+        workload.append(0, vec![2; length].into());
+        assert_eq!(durable(&run(&mut rig, &workload, before)), workload.steps.len());
+        damage_each_sector(&rig.volume.files(), |files, case| {
+            let steps = workload.steps.len();
+            assert_prefix(&workload, &start(files).contents(), steps..=steps, &case);
+        });
+    }
+}
+
+#[test]
+fn a_kill_within_a_commit_leaves_the_earlier_ones_with_parity() {
+    let (mut workload, mut rig) = (Workload::new(1), start(Files::default()));
+    workload.append(0, vec![1; 1000].into());
+    run(&mut rig, &workload, 0);
+    let before = workload.steps.len();
+    rig.volume.files().history = Some(Vec::new());
+    workload.append(0, vec![2; 5000].into());
+    run(&mut rig, &workload, before);
+    let history = rig.volume.files().history.take().unwrap();
+    for (operation, killed) in history.iter().enumerate() {
+        damage_each_sector(killed, |files, case| {
+            let case = format!("before operation {operation}, {case}");
+            assert_prefix(
+                &workload,
+                &start(files).contents(),
+                before..=workload.steps.len(),
+                &case,
+            );
+        });
+    }
+}
+
+#[test]
 fn an_erasure_leaves_no_trace_in_the_parity_and_keeps_it_valid() {
     let (mut workload, mut rig) = (Workload::new(1), start(Files::default()));
     (0..20).for_each(|_| workload.publish(0, (1, 3000), true, Vec::new()));

@@ -49,6 +49,12 @@ impl Layout {
         SIDES * self.lanes + stripe
     }
 
+    /// Holds a growing stripe while both of its open slots are taken. It is the closed slot of the lane's
+    /// next stripe, which is free until that is full. The number in the slot shows which of them it holds.
+    pub(super) const fn spare_slot(self, stripe: u64) -> u64 {
+        self.closed_slot(stripe + self.lanes)
+    }
+
     /// The stripe that has this byte of the segment.
     pub(super) const fn stripe_at(self, offset: u64) -> u64 {
         let sector = offset / self.sector as u64;

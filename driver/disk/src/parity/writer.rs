@@ -1,6 +1,6 @@
 //! Keeps the parity of the newest segment. If that fails, the parity lags behind, and writes go on.
 //!
-//! Invariant: the slot with a stripe's last durable parity is not overwritten.
+//! Invariant: the slot with a stripe's last durable parity is not overwritten, nor is one that an fsync is making durable.
 
 use std::io;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ struct Lane {
     side: u64,
     /// Whether it has grown since it was written, or since `unwritten`.
     has_grown: bool,
-    /// Its parity as of the segment's last fsync, while both of its slots are taken.
+    /// Its parity as of the segment's last fsync, while both of its open slots are taken.
     unwritten: Option<Stripe>,
     /// Whether it was written since the file's last fsync.
     is_unsynced: bool,
@@ -132,18 +132,30 @@ impl ParityWriter {
 
     /// Writes the parity of all appended bytes, which must be durable. That survives the end of the
     /// process at once, and a power failure after the next fsync of the file. During such an fsync, the
-    /// growing stripes wait for [`resume_writing`](Self::resume_writing).
+    /// growing stripes go to their spare slots, and [later](Self::resume_writing) to their open ones.
     pub(crate) fn write(&mut self) {
+        let is_syncing = self.is_syncing();
+        let mut spares = Vec::new();
         for lane in self.lanes.iter_mut().filter(|lane| lane.has_grown) {
-            (lane.unwritten, lane.has_grown) = (Some(lane.open.stripe()), false);
+            lane.has_grown = false;
+            let stripe = lane.unwritten.insert(lane.open.stripe());
+            if is_syncing {
+                spares.push((self.layout.spare_slot(stripe.number), stripe.encode()));
+            }
         }
         self.write_closed();
+        self.write_slots(&spares);
         self.resume_writing();
     }
 
-    /// Writes the growing stripes as of the last [`write`](Self::write), unless an fsync is running.
+    fn is_syncing(&self) -> bool {
+        self.syncing.as_ref().is_some_and(|chore| !chore.is_done())
+    }
+
+    /// Writes the growing stripes as of the last [`write`](Self::write) to their open slots, unless an
+    /// fsync is running.
     pub(crate) fn resume_writing(&mut self) {
-        if self.syncing.as_ref().is_some_and(|chore| !chore.is_done()) {
+        if self.is_syncing() {
             return;
         }
         self.finish_sync();
