@@ -8,7 +8,7 @@ use jetwake::event::SnapshotFound;
 use jetwake::ids::{Index, Term, WriteId};
 use jetwake::wire::StorageType;
 use jetwake::{Command, Event, GroupId, GroupName};
-use jetwake_disk::simulation::SimulatedDisk;
+use jetwake_disk::internals::simulation::SimulatedDisk;
 
 const SNAPSHOT: &[u8] = b"the state as of record 1";
 

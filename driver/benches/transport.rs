@@ -16,11 +16,10 @@ use jetwake::command::{Answer, Destination};
 use jetwake::event::Request;
 use jetwake::ids::PeerId;
 use jetwake::subject::Subject;
-use jetwake_tokio::client::{Access, Client, NodeAddress};
+use jetwake_net::internals::certificates::Authority;
+use jetwake_net::internals::client::{Access, Client, NodeAddress};
+use jetwake_net::internals::{Inbound, Security, Transport, TransportSettings};
 use jetwake_tokio::clock::Clock;
-use jetwake_tokio::transport::certificates::Authority;
-use jetwake_tokio::transport::tls::Security;
-use jetwake_tokio::transport::{Inbound, Transport, TransportSettings};
 
 use support::{block_on, tempdir, test_access, transport_settings};
 

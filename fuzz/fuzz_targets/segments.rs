@@ -3,4 +3,4 @@
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|input: &[u8]| jetwake_disk::fuzzing::read_files(input));
+fuzz_target!(|input: &[u8]| jetwake_disk::internals::fuzzing::read_files(input));

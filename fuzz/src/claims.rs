@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jetwake::Time;
 use jetwake::subject::is_valid_filter;
-use jetwake_auth::{
+use jetwake_auth::internals::{
     AllowedAlgorithms, Applicant, Callout, CalloutSettings, KeyKind, PublicKey, SigningKey, Zone,
 };
 

@@ -6,7 +6,8 @@ use std::path::Path;
 
 use fjall::{Database, KeyspaceCreateOptions};
 use jetwake::GroupName;
-use jetwake_disk::{Disk, check};
+use jetwake_disk::Disk;
+use jetwake_disk::internals::check;
 
 fn checksum(key: &[u8], body: &[u8]) -> [u8; 4] {
     crc32c::crc32c_append(crc32c::crc32c(key), body).to_le_bytes()

@@ -1,6 +1,6 @@
 //! The file store of a nats-server. Under the fuzzer, every checksum but zero is right.
 
-use jetwake_import::{Board, Store};
+use jetwake_import::internals::{Board, Store};
 
 /// Separates the contents of the files in an input.
 const SEPARATOR: &[u8] = b"\n--\n";

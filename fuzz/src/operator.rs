@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jetwake::Time;
 use jetwake::subject::is_valid_filter;
-use jetwake_auth::{
+use jetwake_auth::internals::{
     Account, Applicant, Credential, Deletion, KeyKind, Operator, Refusal, Registry, SigningKey,
     Source, Trust, Zone,
 };

@@ -9,7 +9,7 @@ use jetwake::ids::Sequence;
 use jetwake::internals::Random;
 use jetwake::time::{Duration, Time};
 use jetwake::{Command, Event, GroupId};
-use jetwake_disk::simulation::SimulatedDisk;
+use jetwake_disk::internals::simulation::SimulatedDisk;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Hooks};

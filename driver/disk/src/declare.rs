@@ -11,7 +11,6 @@ use crate::engine::{Engine, Outputs, Sizes};
 use crate::failure::into_error;
 use crate::generations::GenerationsFile;
 use crate::keys::Encryption;
-use crate::volume::Volume;
 
 /// Stores a [`DeclaredRestore`] in a data directory, and returns the number of its replicas. Repeat the
 /// call if it was interrupted.

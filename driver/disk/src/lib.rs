@@ -24,8 +24,7 @@
 
 mod blocks;
 mod cache;
-#[doc(hidden)]
-pub mod check;
+mod check;
 mod chore;
 mod codec;
 #[cfg(test)]
@@ -35,12 +34,14 @@ mod declare;
 mod engine;
 mod failure;
 mod files;
+mod for_server;
 #[cfg(any(test, feature = "fuzzing"))]
-#[doc(hidden)]
-pub mod fuzzing;
+mod fuzzing;
 mod gaps;
 mod generations;
 mod index;
+#[doc(hidden)]
+pub mod internals;
 mod keys;
 mod lone_commit;
 mod memory_lane;
@@ -53,15 +54,13 @@ mod read_pool;
 mod reader;
 mod replay;
 mod restore;
-#[doc(hidden)]
-pub mod roster;
+mod roster;
 mod saved_index;
 mod segment;
 #[cfg(any(test, feature = "fuzzing", feature = "simulation"))]
 mod simulated;
 #[cfg(feature = "simulation")]
-#[doc(hidden)]
-pub mod simulation;
+mod simulation;
 mod slices;
 mod state;
 mod unclaimed;
@@ -75,7 +74,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::channel;
-use std::time::Duration;
 
 use jetwake::bytes::Bytes;
 use jetwake::command::{Command, PageOperation};
@@ -84,20 +82,12 @@ use jetwake::ids::{GroupId, GroupName};
 
 use self::chore::{Chores, Task};
 use self::data_dir::DataDir;
-#[doc(hidden)]
-pub use self::data_dir::owner;
 pub use self::declare::declare_restore;
 use self::engine::{Bypass, Engine, FsyncHook, Outputs, Sizes};
 use self::failure::damage;
-pub use self::failure::is_full;
-#[doc(hidden)]
-pub use self::files::{Usage, create_private, spare_space, usage};
+use self::for_server::Owner;
 use self::keys::DataKey;
-#[doc(hidden)]
-pub use self::keys::check_key;
 pub use self::keys::{Encryption, KeySources};
-#[doc(hidden)]
-pub use self::lone_commit::LoneCommit;
 use self::lone_commit::{Chooser, Turn};
 use self::memory_lane::{MemoryLane, MemoryStorage};
 use self::read_pool::ReadPool;
@@ -108,10 +98,6 @@ use self::write_thread::SharedEngine;
 
 /// The `tracing` target of this crate, under the name that log filters already use.
 const LOG: &str = "jetwake_driver::disk";
-
-/// Maximum segments that the write thread keeps open between reads, and so do all other threads together.
-#[doc(hidden)]
-pub const MAX_OPEN_TABLES: usize = 256;
 
 /// The callback through which the disk threads report events.
 type Report = Arc<dyn Fn(Event) + Send + Sync>;
@@ -206,16 +192,6 @@ impl DiskError {
     }
 }
 
-/// The server that opens a data directory.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug)]
-pub struct Owner<'a> {
-    /// Its name. The directory records the first name, and refuses any other.
-    pub name: &'a str,
-    /// Whether it has no peers, so that nothing can replace what its disk has lost.
-    pub alone: bool,
-}
-
 /// A node's open data directory and its I/O threads.
 ///
 /// Dropping it blocks until all queued commands are complete.
@@ -228,7 +204,7 @@ pub struct Disk {
     freer: Worker<PathBuf>,
     engine: Arc<SharedEngine>,
     bypass: Arc<Bypass>,
-    /// See [`separate_memory`](Self::separate_memory).
+    /// See [`separate_memory`](internals::ServerDisk::separate_memory).
     memory: Option<(MemoryLane, MemoryStorage)>,
     generations: Worker<Bytes>,
     /// See [`generations`](Self::generations).
@@ -292,18 +268,7 @@ impl Disk {
         groups: &[GroupName],
         report: impl Fn(Event) + Send + Sync + 'static,
     ) -> Result<(Self, Vec<Opened>), DiskError> {
-        Self::open_as(dir, None, groups, report)
-    }
-
-    /// Like [`open`](Self::open), on behalf of a server.
-    #[doc(hidden)]
-    pub fn open_as(
-        dir: &Path,
-        owner: Option<Owner<'_>>,
-        groups: &[GroupName],
-        report: impl Fn(Event) + Send + Sync + 'static,
-    ) -> Result<(Self, Vec<Opened>), DiskError> {
-        Self::open_with(dir, owner, None, groups, report)
+        Self::start(dir, None, None, groups, report)
     }
 
     /// Like [`open`](Self::open), and encrypts all data. If the directory is not encrypted yet, its
@@ -317,12 +282,10 @@ impl Disk {
         groups: &[GroupName],
         report: impl Fn(Event) + Send + Sync + 'static,
     ) -> Result<(Self, Vec<Opened>), DiskError> {
-        Self::open_with(dir, None, Some(encryption), groups, report)
+        Self::start(dir, None, Some(encryption), groups, report)
     }
 
-    /// Like [`open_as`](Self::open_as), with or without encryption.
-    #[doc(hidden)]
-    pub fn open_with(
+    fn start(
         dir: &Path,
         owner: Option<Owner<'_>>,
         encryption: Option<&Encryption>,
@@ -431,26 +394,6 @@ impl Disk {
         Ok((disk, opened))
     }
 
-    /// Reports the latency of each fsync that a log or a store waits for, from now on.
-    #[doc(hidden)]
-    pub fn observe_fsyncs(
-        &self,
-        log: impl Fn(Duration) + Send + Sync + 'static,
-        store: impl Fn(Duration) + Send + Sync + 'static,
-    ) {
-        self.log_fsyncs.get_or_init(|| Box::new(log));
-        self.store_fsyncs.get_or_init(|| Box::new(store));
-    }
-
-    /// Keeps the groups in memory that [`perform_in_turn`](Self::perform_in_turn) opens from now on
-    /// away from the disk's thread. That method may then report their results itself. Their writes complete with
-    /// [`Event::WrittenAhead`] and [`Event::StoredAhead`].
-    #[doc(hidden)]
-    pub fn separate_memory(&mut self) -> Result<(), DiskError> {
-        self.memory = Some((MemoryLane::default(), MemoryStorage::start(self.report.clone())?));
-        Ok(())
-    }
-
     /// The record for [`Event::Generations`], as it was when the disk opened. A corrupt one is empty.
     pub fn generations(&self) -> Bytes {
         self.found_generations.clone()
@@ -465,44 +408,6 @@ impl Disk {
         let other = self.queue(command);
         self.writer.wake();
         other
-    }
-
-    /// Like [`perform`](Self::perform), but the commands of one turn share a wake-up of the thread,
-    /// and so an fsync.
-    #[doc(hidden)]
-    pub fn perform_in_turn(&mut self, mut command: Command) -> Option<Command> {
-        if let Some((lane, storage)) = &mut self.memory {
-            command = lane.divert(command, |command| storage.submit(command))?;
-        }
-        if !self.has_turns {
-            return self.perform(command);
-        }
-        self.turn.get_or_insert_default().add(&command);
-        self.queue(command)
-    }
-
-    /// Wakes the thread if the node waits for a command of this turn.
-    #[doc(hidden)]
-    pub fn end_turn(&mut self) {
-        self.has_turns = true;
-        match self.turn.take() {
-            Some(turn) if turn.is_urgent => {
-                self.engine.note_call();
-                self.writer.wake();
-            }
-            Some(_) => self.writer.wake_if_idle(),
-            None => {}
-        }
-    }
-
-    /// Takes this turn's commands, if the caller would complete them sooner than the write thread. Call it
-    /// after every turn, and say whether that has handled requests of clients.
-    #[doc(hidden)]
-    pub fn take_lone_commit(&mut self, has_requests: bool) -> Option<LoneCommit> {
-        self.chooser.choose(&self.engine, self.turn.as_ref(), has_requests).then(|| {
-            self.turn = None;
-            LoneCommit::new(self.engine.clone(), self.writer.bell())
-        })
     }
 
     fn queue(&self, command: Command) -> Option<Command> {
@@ -571,22 +476,6 @@ impl Disk {
             || self.memory.as_ref().is_some_and(|(_, storage)| storage.worker.has_ended())
     }
 
-    /// Takes no more commands, and returns whether the queued ones completed in time. If not, the
-    /// threads go on by themselves, and dropping the disk does not wait for them.
-    #[doc(hidden)]
-    pub fn finish_within(&mut self, limit: Duration) -> bool {
-        let mut has_finished = self.writer.finish_within(limit);
-        // Each ends only after the one before.
-        let left = |has_finished| if has_finished { limit } else { Duration::ZERO };
-        has_finished &= self.chores.finish_within(left(has_finished));
-        for reader in &mut self.readers {
-            has_finished &= reader.finish_within(left(has_finished));
-        }
-        has_finished &= self.housekeeper.finish_within(left(has_finished));
-        has_finished &= self.freer.finish_within(left(has_finished));
-        self.generations.finish_within(left(has_finished)) && has_finished
-    }
-
     /// Waits until all queued commands are complete and reported, and unlocks the directory.
     pub fn close(self) {
         drop(self);
@@ -598,6 +487,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::for_server::ServerDisk;
 
     #[test]
     fn a_disk_reports_that_one_of_its_threads_has_exited() {

@@ -165,6 +165,7 @@ mod tests {
 
     use super::*;
     use crate::Disk;
+    use crate::for_server::ServerDisk;
     use crate::slices::Slices;
 
     const PATIENCE: Duration = Duration::from_secs(30);

@@ -13,7 +13,10 @@ use crate::data_dir::sync_dir;
 use crate::failure::{is_full, is_out_of_descriptors, unless_corrupt};
 use crate::files::private_file;
 use crate::slices::Slices;
-use crate::{LOG, MAX_OPEN_TABLES, outage};
+use crate::{LOG, outage};
+
+/// Maximum segments that the write thread keeps open between reads, and so do all other threads together.
+pub(crate) const MAX_OPEN_TABLES: usize = 256;
 
 /// The unit in which the operating system caches a file, in bytes.
 pub(crate) const PAGE: u64 = 4096;

@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jetwake_net::transport::Count;
-use jetwake_net::transport::tls::Connection;
+use jetwake_net::internals::{Connection, Count};
 use rustix::process::{Resource, getrlimit};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -224,7 +223,7 @@ impl Server {
             let dir = Arc::clone(&self.dir).lock_owned().await;
             let walk = move || {
                 let path = dir.borrow().clone();
-                jetwake_disk::usage(&path)
+                jetwake_disk::internals::usage(&path)
             };
             tokio::task::spawn_blocking(walk).await.ok()
         };

@@ -26,8 +26,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use jetwake_disk::internals::ServerDisk;
+use jetwake_net::internals::Connection;
 use jetwake_net::transport::TransportError;
-use jetwake_net::transport::tls::Connection;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot, watch};
 

@@ -7,8 +7,8 @@ use jetwake::internals::health::GroupHealth;
 use jetwake::internals::names::Kind;
 use jetwake::ledger::Part;
 use jetwake::status::{Catchup, Gap, MemoryUse};
-use jetwake_disk::Usage;
-use jetwake_net::transport::Counters;
+use jetwake_disk::internals::Usage;
+use jetwake_net::internals::Counters;
 use serde_json::Value;
 
 use super::{Latencies, Sample};
@@ -390,8 +390,11 @@ impl Families {
         self.0.extend(["jetwake_", name, suffix]);
         for (index, (key, text)) in labels.iter().enumerate() {
             // The format has no escape for other control characters, which a terminal would act on.
-            let text =
-                text.split('\n').map(jetwake_net::text::printable).collect::<Vec<_>>().join("\n");
+            let text = text
+                .split('\n')
+                .map(jetwake_net::internals::text::printable)
+                .collect::<Vec<_>>()
+                .join("\n");
             let text = text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
             self.0.extend([if index == 0 { "{" } else { "," }, key, "=\"", &text, "\""]);
         }

@@ -9,7 +9,7 @@ use jetwake::internals::names::{Kind, Names};
 use jetwake::node::{ClientCounters, Node};
 use jetwake::status::MemoryUse;
 use jetwake::{GroupId, Time};
-use jetwake_net::transport::{Counters, Drops, Transport};
+use jetwake_net::internals::{Counters, Drops, Transport};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 

@@ -5,8 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use humantime::format_rfc3339_nanos;
+use jetwake_net::internals::Transport;
+use jetwake_net::transport::TransportError;
 use jetwake_net::transport::nats::NatsAccess;
-use jetwake_net::transport::{Transport, TransportError};
 use serde_json::{Value, json};
 
 use super::inspector::failure;

@@ -29,7 +29,7 @@ use tokio::time::timeout;
 use crate::text::printable;
 use crate::transport::body::{Answered, Asked, Hello, Role, decode_answers, decode_one};
 use crate::transport::frame::{FrameError, Kind};
-use crate::transport::tls::Security;
+use crate::transport::security::Security;
 use crate::transport::{
     Connection, ConnectionError, Dialed, FrameReader, Lane, NotTaken, Outbox, dial,
 };
@@ -40,8 +40,7 @@ type Result<T, E = ClientError> = std::result::Result<T, E>;
 /// [`Request::Api`]. `STREAM.CONSUMER` addresses a consumer's group.
 pub const META_GROUP: &str = jetwake::internals::names::META_GROUP;
 /// The name whose info lists the addresses of a node's peers.
-#[doc(hidden)]
-pub const PEERS: &str = jetwake::internals::requests::PEERS;
+const PEERS: &str = jetwake::internals::requests::PEERS;
 /// Maximum number of addresses that a client learns from one node.
 const MAX_PEERS: usize = 64;
 
@@ -79,7 +78,6 @@ impl FromStr for NodeAddress {
 }
 
 /// Whether an address ends with a port.
-#[doc(hidden)]
 pub fn has_port(address: &str) -> bool {
     address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok())
 }
@@ -151,7 +149,6 @@ pub enum ClientError {
         /// The stream.
         stream: String,
         /// The timeout of the search.
-        #[doc(alias = "timeout")]
         patience: Duration,
         /// The error from the last attempt.
         last: String,

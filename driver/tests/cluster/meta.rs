@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use jetwake::event::Request;
-use jetwake_tokio::client::{Access, Client, ClientError, META_GROUP};
-use jetwake_tokio::transport::tls::{Security, TlsFiles};
+use jetwake_net::internals::Security;
+use jetwake_net::internals::client::{Access, Client, ClientError, META_GROUP};
+use jetwake_tokio::transport::tls::TlsFiles;
 use serde_json::{Value, json};
 
 use crate::rig::{Cluster, stream_config};

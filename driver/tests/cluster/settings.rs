@@ -8,7 +8,7 @@ use jetwake::event::Request;
 use jetwake::ids::Sequence;
 use jetwake::limits::{Limits, Timers};
 use jetwake::wire::StreamConfig;
-use jetwake_tokio::client::Client;
+use jetwake_net::internals::client::Client;
 use jetwake_tokio::server::Server;
 use jetwake_tokio::settings::{ServerConfig, Settings};
 use serde_json::{Value, json};

@@ -7,6 +7,7 @@ use jetwake::command::{Command, LogChange};
 use jetwake::event::{Event, Opened, RecoveryStatus, TermAndVote};
 use jetwake::ids::{GroupId, GroupName, Index, Sequence, Term};
 use jetwake::wire::{AppendEntryBuilder, EntryKind, StorageType, StreamMessageView};
+use jetwake_disk::internals::ServerDisk;
 
 use crate::rig::{A, Rig, copy, mark, names, record};
 use crate::support::{tempdir, tree};
@@ -180,7 +181,7 @@ fn a_group_that_is_set_aside_is_empty_and_its_files_keep_the_data() {
     }
     rig.fill(A, 1, 2);
     rig.reopen().check(A, 1, 2);
-    let mut kept = jetwake_tokio::disk::check::check(dir.path(), None).unwrap().contents;
+    let mut kept = jetwake_disk::internals::check::check(dir.path(), None).unwrap().contents;
     kept.retain(|line| line.contains(".aside-"));
     assert!(kept.len() == 3 && kept.iter().all(|line| line.contains("3 messages")), "{kept:?}");
 }

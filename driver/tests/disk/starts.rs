@@ -8,8 +8,9 @@ use bytes::Bytes;
 use jetwake::command::LogChange;
 use jetwake::event::{Damaged, RecoveryStatus, TermAndVote};
 use jetwake::ids::{Index, Term};
-use jetwake_tokio::disk::check::check;
-use jetwake_tokio::disk::{Disk, DiskError, Owner};
+use jetwake_disk::internals::check::check;
+use jetwake_disk::internals::{Owner, ServerDisk};
+use jetwake_tokio::disk::{Disk, DiskError};
 
 use crate::rig::{A, B, Rig, copy, names, record};
 use crate::support::{assert_contains, remove_parity, segments, tempdir, tree};
@@ -58,7 +59,8 @@ fn a_volume_that_was_just_made_is_no_foreign_directory() {
 #[test]
 fn a_directory_refuses_every_server_but_the_first() {
     let dir = tempdir();
-    let open = |name| Disk::open_as(dir.path(), Some(Owner { name, alone: false }), &[], drop);
+    let open =
+        |name| Disk::open_with(dir.path(), Some(Owner { name, alone: false }), None, &[], drop);
     // An earlier release recorded no name.
     Rig::open(dir.path()).fill(A, 1, 3);
     drop(open("n1").unwrap());

@@ -14,7 +14,8 @@ use jetwake::node::Node;
 use jetwake::status::Role;
 use jetwake::time::Time;
 use jetwake::wire::StreamConfig;
-use jetwake_tokio::disk::{Disk, usage};
+use jetwake_disk::internals::usage;
+use jetwake_tokio::disk::Disk;
 
 use crate::rig::{A, names};
 use crate::support::{

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use jetwake::command::ClientCommand;
 use jetwake::event::{ClientEvent, ClientMessage};
+use jetwake_net::internals::{Bounds, Transport, TransportSettings};
 use jetwake_tokio::transport::nats::{NatsAccess, Service};
-use jetwake_tokio::transport::{Bounds, Transport, TransportSettings};
 use rustix::process::Signal;
 use tokio::time::timeout;
 

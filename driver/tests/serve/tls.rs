@@ -59,7 +59,12 @@ impl Client {
     pub(crate) fn new(servers: &Servers) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(servers.path("certs/ca.pem")).unwrap()).unwrap();
-        Self { roots, provider: jetwake_net::crypto::provider(), name: "localhost", own: None }
+        Self {
+            roots,
+            provider: jetwake_net::internals::crypto::provider(),
+            name: "localhost",
+            own: None,
+        }
     }
 
     /// A client whose certificate has these names, as in `O=Acme/CN=app/dns=app.test`.

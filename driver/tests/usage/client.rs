@@ -11,11 +11,11 @@ use jetwake::event::Request;
 use jetwake::ids::Sequence;
 use jetwake::time::Time;
 use jetwake::wire::ApiError;
-use jetwake_tokio::client::publisher::{
+use jetwake_net::internals::client::publisher::{
     Published, Publisher, PublisherSettings, message_id_header,
 };
-use jetwake_tokio::client::{Client, ClientError, NodeAddress};
-use jetwake_tokio::transport::{Inbound, Transport};
+use jetwake_net::internals::client::{Client, ClientError, NodeAddress};
+use jetwake_net::internals::{Inbound, Transport};
 use tokio::task::JoinHandle;
 
 use crate::support::{

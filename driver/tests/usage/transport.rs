@@ -8,15 +8,14 @@ use jetwake::command::{Answer, Destination};
 use jetwake::event::Request;
 use jetwake::ids::{PeerId, Sequence};
 use jetwake::subject::Subject;
-use jetwake_tokio::client::{Access, Client, NodeAddress};
+use jetwake_net::internals::body::{Hello, Role, decode_one};
+use jetwake_net::internals::certificates::{Authority, CertificateError};
+use jetwake_net::internals::client::{Access, Client, NodeAddress};
+use jetwake_net::internals::frame::{self, Kind};
+use jetwake_net::internals::{Bounds, Inbound, Rights, Security, Transport, TransportSettings};
 use jetwake_tokio::clock::Clock;
-use jetwake_tokio::transport::body::{Hello, Role, decode_one};
-use jetwake_tokio::transport::certificates::{Authority, CertificateError};
-use jetwake_tokio::transport::frame::{self, Kind};
-use jetwake_tokio::transport::tls::{Security, TlsFiles};
-use jetwake_tokio::transport::{
-    Bounds, Inbound, Rights, Transport, TransportError, TransportSettings,
-};
+use jetwake_tokio::transport::TransportError;
+use jetwake_tokio::transport::tls::TlsFiles;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc::Receiver;

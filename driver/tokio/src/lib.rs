@@ -23,7 +23,6 @@
 //! | [`embed`] | replicates your own state machine; publishes to and reads streams in the same process |
 //! | [`server`] | assembles a node from its [`settings`] |
 //! | [`runtime`] | the event loop, for an assembly of your own |
-//! | [`client`] | [`Publisher`](client::publisher::Publisher) publishes and follows the leader; [`Client`](client::Client) talks to one node |
 //! | [`disk`], [`transport`], [`clock`] | the parts that the event loop drives |
 
 pub mod clock;
@@ -41,10 +40,8 @@ pub use jetwake;
 pub use jetwake_disk as disk;
 #[doc(hidden)]
 pub use jetwake_monitor as monitor;
-use jetwake_net::randomness;
-#[doc(hidden)]
-pub use jetwake_net::text;
-pub use jetwake_net::{client, transport};
+use jetwake_net::internals::{client, randomness, text};
+pub use jetwake_net::transport;
 
 /// The `tracing` target of this crate, under the name that log filters already use.
 const LOG: &str = "jetwake_driver::runtime";

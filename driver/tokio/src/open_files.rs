@@ -3,9 +3,8 @@
 //! The node fails if its disk cannot create a file, and each client connection uses a file
 //! descriptor too. Clients therefore get only the descriptors that nothing else needs.
 
+use jetwake_net::internals::MAX_HANDSHAKES;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
-use crate::transport::MAX_HANDSHAKES;
 
 /// Raises the soft limit to the hard limit if possible, and returns the limit in effect.
 pub fn raise_limit() -> usize {

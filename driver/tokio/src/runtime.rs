@@ -42,14 +42,15 @@ use self::requests::{OpenRequests, Publish};
 use self::throttle::LogThrottle;
 use crate::LOG;
 use crate::clock::Clock;
-use crate::disk::{Disk, LoneCommit};
+use crate::disk::Disk;
 use crate::embed::Hub;
 use crate::monitor::Monitor;
 use crate::text::printable;
 use crate::trace_file::TraceFile;
-use crate::transport::body::PeerMessage;
-use crate::transport::{ClientRequest, Inbound, Interest, Requester, Transport};
 use jetwake::ledger::Holdings;
+use jetwake_disk::internals::{LoneCommit, ServerDisk};
+use jetwake_net::internals::body::PeerMessage;
+use jetwake_net::internals::{ClientRequest, Inbound, Interest, Requester, Transport};
 
 /// Maximum batches from the transport in one turn.
 const MAX_BATCHES_PER_TURN: usize = 16;
@@ -615,8 +616,9 @@ mod tests {
     use jetwake::limits::{Limits, Timers};
 
     use super::*;
-    use crate::transport::tls::Security;
-    use crate::transport::{Bounds, PeerTransport, TransportSettings};
+    use crate::transport::PeerTransport;
+    use jetwake_net::internals::Security;
+    use jetwake_net::internals::{Bounds, TransportSettings};
 
     struct Ended;
 

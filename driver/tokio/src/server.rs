@@ -33,14 +33,15 @@ use jetwake::memory::MemoryDisk;
 use jetwake::node::{Node, Setup};
 use jetwake::trace::Start;
 use jetwake::wire::StorageType;
-use jetwake_net::Compiled;
+use jetwake_disk::internals::{LoneCommit, Owner, ServerDisk};
+use jetwake_net::internals::{Bounds, Compiled, Inbound, Security, Transport, TransportSettings};
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
 
 use self::backend::Backend;
 use crate::client::META_GROUP;
 use crate::clock::Clock;
-use crate::disk::{Disk, DiskError, LoneCommit, Owner};
+use crate::disk::{Disk, DiskError};
 use crate::embed::{Hub, JetStreamHandle, StreamHandle};
 use crate::memory_budget::{MemoryBudget, PROCESS_BYTES};
 use crate::monitor::{About, Monitor};
@@ -48,9 +49,8 @@ use crate::runtime::lone_commits::Committer;
 use crate::runtime::{Runtime, RuntimeError, Storage};
 use crate::settings::{ServerConfig, Settings};
 use crate::trace_file::TraceFile;
-use crate::transport::PeerTransport;
-use crate::transport::tls::{Security, TlsError};
-use crate::transport::{self, Bounds, Inbound, Transport, TransportError, TransportSettings};
+use crate::transport::{PeerTransport, TransportError};
+use crate::transport::tls::TlsError;
 use crate::{LOG, open_files, randomness};
 
 /// An error that prevents a node from starting or from reloading its settings.
@@ -252,7 +252,9 @@ impl<S: Storage> StorageServer<S> {
         let mut config = server.core(seed)?;
         config.domain = domain.unwrap_or(config.domain);
         if let PeerTransport::Nats(access) = &settings.way {
-            let limits = access.bound(&settings.name, config.limits).await;
+            let limits =
+                jetwake_net::internals::nats::fit_limits(access, &settings.name, config.limits)
+                    .await;
             config.limits = limits.map_err(TransportError::from)?;
         }
         // The node starts last, but invalid settings must leave the disk untouched.
@@ -437,7 +439,7 @@ async fn open_disk(
 #[derive(Clone)]
 pub struct Reloader {
     started: Arc<ServerConfig>,
-    transport: transport::Reloader,
+    transport: jetwake_net::internals::Reloader,
     /// Only a server with its own listener reloads its capacity.
     capacity: Option<capacity::CapacityWatch>,
 }

@@ -37,17 +37,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::client::has_port;
 use crate::runtime::OWN_REQUEST;
+use crate::transport::PeerTransport;
 #[cfg(feature = "nats")]
 use crate::transport::nats::NatsAccess;
 use crate::transport::nats::Service;
-use crate::transport::tls::{Security, TlsFiles, can_be_certified};
-use crate::transport::{Bounds, PeerTransport, TransportSettings};
+use crate::transport::tls::TlsFiles;
 
 pub use accounts::Account;
 pub use error::SettingsError;
 use error::invalid_field;
 use file::SettingsFile;
 pub use jetstream::JetStream;
+use jetwake_net::internals::{Bounds, Security, TransportSettings, can_be_certified};
 #[doc(hidden)]
 pub use paths::resolve_path;
 pub use server_config::ServerConfig;

@@ -30,7 +30,7 @@ impl TraceFile {
     /// # Errors
     /// The file cannot be created or written.
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
-        let file = Some(crate::disk::create_private(path)?);
+        let file = Some(jetwake_disk::internals::create_private(path)?);
         let mut buffer = Vec::new();
         write_head(&mut buffer);
         let mut trace = Self { path: path.to_owned(), file, buffer, digest: Digest::default() };

@@ -16,8 +16,9 @@ pub mod shadow;
 #[cfg(feature = "nats")]
 pub mod tap;
 
+use jetwake_net::internals::{client, text};
 #[cfg(feature = "nats")]
 use jetwake_tokio::disk;
 #[cfg(feature = "nats")]
 use jetwake_tokio::server;
-use jetwake_tokio::{client, clock, settings, text, transport};
+use jetwake_tokio::{clock, settings, transport};

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use async_nats::{Auth, AuthError, Client, ConnectOptions, Event, HeaderMap};
 use bytes::Bytes;
+use jetwake_net::internals::Bounds;
+use jetwake_net::internals::nats::{Endpoints, Proof, hint};
 
-use crate::transport::Bounds;
-use crate::transport::nats::{Endpoints, NatsAccess, NatsError, Proof, hint};
+use crate::transport::nats::{NatsAccess, NatsError};
 
 /// Interval between pings to the server.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
@@ -25,7 +26,7 @@ pub async fn connect(
     name: &str,
     on_event: impl Fn(&Event) + Send + Sync + 'static,
 ) -> Result<Client, NatsError> {
-    let Endpoints { urls, login, tls } = access.endpoints()?;
+    let Endpoints { urls, login, tls } = Endpoints::new(access)?;
     let Bounds { reconnect_min, reconnect_max, .. } = Bounds::default();
     let prove = move |nonce: Vec<u8>| ready(login.prove(&nonce).map(auth).map_err(AuthError::new));
     let mut options = ConnectOptions::with_auth_callback(prove)

@@ -17,8 +17,9 @@ use std::path::{Path, PathBuf};
 
 use jetwake::ids::PeerId;
 use jetwake::time::Time;
-use jetwake_disk::check::{SettledReplica, copy_configured, discard_configured};
-use jetwake_disk::{DiskError, Encryption, Owner};
+use jetwake_disk::internals::Owner;
+use jetwake_disk::internals::check::{SettledReplica, copy_configured, discard_configured};
+use jetwake_disk::{DiskError, Encryption};
 use serde::{Deserialize, Serialize};
 
 use self::choice::{Choice, choose};
@@ -87,7 +88,7 @@ impl Conversion {
         now: Time,
     ) -> Result<Self> {
         // A directory that names no server yet must not get a wrong name.
-        let known = jetwake_disk::owner(dir).map(|_| owner);
+        let known = jetwake_disk::internals::owner(dir).map(|_| owner);
         let replicas = copy_configured(dir, known, encryption.as_ref(), &dir.join(COPIES))?;
         let path = dir.join(JOURNAL);
         let journal = match read(&path, MAX_STATE)? {

@@ -12,7 +12,8 @@ use crate::client::Client;
 use crate::inventory::Inventory;
 use crate::journal::Journal;
 use crate::positions::Positions;
-use crate::{Result, Standby, parse_json, to_json};
+use crate::standby::Standby;
+use crate::{Result, parse_json, to_json};
 
 /// Every server gets the requests on this subject.
 pub(crate) const SUBJECT: &str = "$SYS.REQ.SERVER.PING.IMPORT";

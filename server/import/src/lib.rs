@@ -7,12 +7,15 @@
 //! Invariants: no file of nats-server is opened for writing, and a server admits clients only after
 //! every server has durably recorded that it will restore nothing more.
 //!
-//! [`Conversion`] restores the streams of jetwake's own settings file in the same way.
+//! `jetwake convert` restores the streams of jetwake's own settings file in the same way. Programs do
+//! both through `jetwake-serve`, whose results have the types of this crate.
 
 mod client;
 mod convert;
 mod copy;
 mod exchange;
+#[doc(hidden)]
+pub mod internals;
 mod inventory;
 mod journal;
 mod members;
@@ -28,14 +31,8 @@ mod verify;
 use std::fmt::Display;
 use std::path::Path;
 
-pub use client::{Connection, Dial, Message};
-pub use convert::{Conversion, ConvertedStream};
-pub use exchange::Board;
+pub use convert::ConvertedStream;
 pub use rehearsal::{Obstacle, Rehearsal};
-pub use run::{Import, Target};
-pub use standby::Standby;
-pub use store::keys::StoreKeys;
-pub use store::{Store, Summary};
 
 /// The `tracing` target of this crate.
 const LOG: &str = "jetwake_driver::import";

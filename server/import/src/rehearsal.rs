@@ -14,11 +14,11 @@ use crate::copy::{Work, rehearse_all};
 use crate::inventory::Inventory;
 use crate::journal::Journal;
 use crate::plan::plan_each;
-use crate::run::{Resumption, fresh_journal, resume};
+use crate::run::{Resumption, Target, fresh_journal, resume};
 use crate::store::consumer::UNKNOWN_RECORD;
 use crate::store::keys::KEY_SETTING;
 use crate::store::{Scan, Store, Summary};
-use crate::{ImportError, Result, Target, now};
+use crate::{ImportError, Result, now};
 
 /// The speeds that the estimate of the downtime assumes.
 const BYTES_PER_SECOND: f64 = 50e6;

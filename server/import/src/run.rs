@@ -16,8 +16,10 @@ use crate::journal::Journal;
 use crate::members::{Members, needs};
 use crate::plan::{Inventories, Job, newest, plan};
 use crate::positions::{self, Positions};
+use crate::standby::Standby;
+use crate::store::keys::StoreKeys;
 use crate::store::{Scan, Store};
-use crate::{At, ImportError, LOG, Result, Standby, StoreKeys, now, to_json};
+use crate::{At, ImportError, LOG, Result, now, to_json};
 
 /// The time after which a server that waits for the others' positions compares the inventories again.
 const POSITIONS_WAIT: Duration = Duration::from_secs(10);

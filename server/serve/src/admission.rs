@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use jetwake_auth::{Applicant, ConnectOptions, Grant, Pass, Refusal};
+use jetwake_auth::internals::{Applicant, ConnectOptions, Grant, Pass, Refusal};
 use jetwake_router::{Connect, User};
 use tokio::task::JoinError;
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jetwake::event::ClientEvent;
-use jetwake_net::transport::Transport;
-use jetwake_net::transport::routes::{Handover, Routes};
+use jetwake_net::internals::Transport;
+use jetwake_net::internals::routes::{Handover, Routes};
 use jetwake_tokio::embed::JetStreamHandle;
 use jetwake_tokio::monitor::{Inspector, Monitor};
 use jetwake_tokio::server::{Extension, Reloader};

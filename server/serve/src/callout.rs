@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use jetwake_auth::{Applicant, Callout, CalloutSettings, KeyKind, PublicKey, SigningKey, Zone};
+use jetwake_auth::internals::{
+    Applicant, Callout, CalloutSettings, KeyKind, PublicKey, SigningKey, Zone,
+};
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};

@@ -18,7 +18,7 @@ mod websocket;
 
 use std::path::{Path, PathBuf};
 
-use jetwake_auth::AllowedAlgorithms;
+use jetwake_auth::internals::AllowedAlgorithms;
 use jetwake_tokio::settings::resolve_path;
 
 use self::values::{Block, Reading, Setting};

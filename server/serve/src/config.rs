@@ -16,9 +16,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use jetwake::options::AccountOptions;
-use jetwake_auth::{AllowedAlgorithms, CalloutSettings, KeyKind, PublicKey};
+use jetwake_auth::internals::{AllowedAlgorithms, CalloutSettings, KeyKind, PublicKey};
+use jetwake_disk::internals::owner;
 use jetwake_router::{AccountSubjects, Limits, Role};
-use jetwake_tokio::disk::{KeySources, owner};
+use jetwake_tokio::disk::KeySources;
 use jetwake_tokio::memory_budget::MemoryBudget;
 use jetwake_tokio::settings::{
     Account, DEFAULT_CLUSTER, JetStream, RawSettings, ServerConfig, read_keys, resolve_path,

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use jetwake_net::text::printable;
+use jetwake_net::internals::text::printable;
 use jetwake_tokio::runtime::RuntimeError;
 use jetwake_tokio::server::StartError;
 use jetwake_tokio::settings::SettingsError;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use jetwake::event::ClientEvent;
 use jetwake::ids::ByteCount;
 use jetwake::options::AccountOptions;
-use jetwake_import::{Board, Import, Standby, Store, Target};
+use jetwake_import::internals::{Board, Import, Standby, Store, Target};
 use jetwake_tokio::settings::ServerConfig;
 
 use self::dial::Local;

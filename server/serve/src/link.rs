@@ -10,7 +10,7 @@ use std::time::Duration;
 use jetwake::command::ClientCommand;
 use jetwake::event::ClientEvent;
 use jetwake::options::ClientOptions;
-use jetwake_net::transport::LocalClients;
+use jetwake_net::internals::LocalClients;
 use jetwake_router::Router;
 use jetwake_tokio::memory_budget::MemoryBudget;
 use tokio::time::{Instant, Sleep, sleep};

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use jetwake::Time;
-use jetwake_auth::{ConnectOptions, Verifier};
-use jetwake_net::randomness;
+use jetwake_auth::internals::{ConnectOptions, Verifier};
+use jetwake_net::internals::randomness;
 use jetwake_router::{Connect, Role, User};
 use tokio::sync::watch;
 use tokio::time::timeout;

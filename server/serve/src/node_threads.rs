@@ -14,8 +14,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
-use jetwake_net::Compiled;
-use jetwake_tokio::disk::LoneCommit;
+use jetwake_disk::internals::LoneCommit;
+use jetwake_net::internals::Compiled;
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
 

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jetwake::Time;
-use jetwake_auth::{KeyKind, PublicKey, Registry};
+use jetwake_auth::internals::{KeyKind, PublicKey, Registry};
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -8,8 +8,8 @@ pub(crate) mod url;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jetwake_net::randomness;
-use jetwake_net::text::printable;
+use jetwake_net::internals::randomness;
+use jetwake_net::internals::text::printable;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use jetwake::internals::formation::{Card, Formation};
-use jetwake_net::randomness;
-use jetwake_net::transport::discovery::Start;
-use jetwake_net::transport::routes::Routes;
-use jetwake_net::transport::tls::Security;
-use jetwake_net::transport::{Inbound, Reloader, Transport, TransportSettings};
+use jetwake_net::internals::discovery::Start;
+use jetwake_net::internals::routes::Routes;
+use jetwake_net::internals::{
+    Inbound, Reloader, Security, Transport, TransportSettings, randomness,
+};
 use jetwake_tokio::server::StartError;
 use tokio::sync::{mpsc, oneshot};
 

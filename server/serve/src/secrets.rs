@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use jetwake_auth::{KeyKind, PublicKey};
+use jetwake_auth::internals::{KeyKind, PublicKey};
 use ring::digest::{SHA256, digest};
 use tokio::sync::Semaphore;
 

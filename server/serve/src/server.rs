@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use data_encoding::BASE32_NOPAD;
-use jetwake_net::randomness;
+use jetwake_net::internals::randomness;
 use jetwake_router::{Connection, ConnectionId, Identity, Leaf, Router};
 use jetwake_tokio::embed::JetStreamHandle;
 use jetwake_tokio::monitor::Monitor;
@@ -53,7 +53,7 @@ pub struct Server {
     ended: mpsc::Receiver<ServeError>,
 }
 
-type Compiled<'a, T> = jetwake_net::Compiled<'a, Result<T, ServeError>>;
+type Compiled<'a, T> = jetwake_net::internals::Compiled<'a, Result<T, ServeError>>;
 
 /// Runs a future on a new thread. The thread drops `guard` after everything that it has spawned.
 pub(crate) fn spawn<F: Future<Output = ()>>(

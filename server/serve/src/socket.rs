@@ -13,9 +13,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use jetwake_auth::Verifier;
-use jetwake_net::text::printable;
-use jetwake_net::transport::routes::Route;
+use jetwake_auth::internals::Verifier;
+use jetwake_net::internals::routes::Route;
+use jetwake_net::internals::text::printable;
 use jetwake_router::{Connect, Connection, ConnectionId, Limits, User};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Sleep, sleep, sleep_until, timeout};

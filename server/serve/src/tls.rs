@@ -9,12 +9,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use jetwake::Time;
-use jetwake_auth::TlsSession;
-use jetwake_net::transport::authorities::{
+use jetwake_auth::internals::TlsSession;
+use jetwake_net::internals::authorities::{
     Authorities, KEYS, Purpose, REVOKED, describe, warn_of_expiry,
 };
-use jetwake_net::transport::pem;
-use jetwake_net::transport::verifier::{ClientPolicy, Verifier};
+use jetwake_net::internals::pem;
+use jetwake_net::internals::verifier::{ClientPolicy, Verifier};
 use ring::digest::{SHA256, digest};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};

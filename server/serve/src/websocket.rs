@@ -61,7 +61,7 @@ impl<S: AsyncWrite + Unpin, R> Framed<S, R> {
         let mask = self
             .decoder
             .is_from_server
-            .then(|| (jetwake_net::randomness::draw() as u32).to_le_bytes());
+            .then(|| (jetwake_net::internals::randomness::draw() as u32).to_le_bytes());
         let header = FrameHeader { opcode, mask, ..FrameHeader::default() };
         let end = header.len(length as u64) + length;
         let mut frame = Vec::with_capacity(end);

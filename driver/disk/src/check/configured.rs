@@ -5,9 +5,10 @@ use std::path::Path;
 use super::groups::discard_unused;
 use super::{Inspection, SettledReplica, StreamReplica, check_groups};
 use crate::data_dir::DataDir;
+use crate::for_server::{Owner, ServerDisk};
 use crate::keys::Encryption;
 use crate::state::Group;
-use crate::{Disk, DiskError, Owner, migrate};
+use crate::{Disk, DiskError, migrate};
 
 /// Copies the replicas of these streams to the new directory `to`, where they stay readable while a
 /// node runs on `dir`. With a key, the copy is encrypted. Returns the copies with their groups' names.

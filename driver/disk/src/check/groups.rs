@@ -22,7 +22,6 @@ use crate::placement::{Assignments, records_after};
 use crate::reader::{BlockSource, Reader, Source, Wanted};
 use crate::restore::Restored;
 use crate::state::{Group, State};
-use crate::volume::Volume;
 
 pub(super) fn refusal(dir: &Path, name: &str, why: &str) -> DiskError {
     DiskError::io(dir, io::Error::other(format!("group {name}: {why}")))

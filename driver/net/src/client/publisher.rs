@@ -43,7 +43,6 @@ pub struct PublisherSettings {
     /// Maximum unacknowledged messages. A node reads no more than 32 Ki messages ahead.
     pub window: usize,
     /// Timeout for finding a leader.
-    #[doc(alias = "timeout")]
     pub patience: Duration,
     /// Time without an answer, while messages are pending, after which the publisher looks for
     /// another leader.
@@ -100,7 +99,6 @@ pub struct Published {
 }
 
 /// The acknowledgement of a stored message.
-#[doc(alias = "PubAck")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub struct Stored {
     /// The message's stream sequence.
@@ -136,7 +134,6 @@ impl Publisher {
     }
 
     /// Whether another message fits into the window and into the 32 MiB limit on retained messages.
-    #[doc(alias = "has_capacity")]
     pub fn has_room(&self) -> bool {
         self.pending.len() < self.settings.window && self.bytes < MAX_PENDING_BYTES
     }

@@ -60,7 +60,6 @@ pub struct PeerMessage {
 }
 
 /// A client's request in a frame.
-#[doc(alias = "RequestEnvelope")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Asked<S, R> {
     /// The ID that the client chose. The answer carries it.
@@ -72,7 +71,6 @@ pub struct Asked<S, R> {
 }
 
 /// An answer to a client in a frame.
-#[doc(alias = "AnswerEnvelope")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answered<A> {
     /// The ID of the request.

@@ -19,7 +19,8 @@ use super::expiry::{WARNING, not_after};
 use super::identity::{AUTHORITY_NAME, Identity, common_name, parse};
 use super::pem;
 use super::rights::Rights;
-use super::tls::{TlsError, TlsFiles, can_be_certified};
+use super::security::can_be_certified;
+use super::tls::{TlsError, TlsFiles};
 use super::trust::REVOCATIONS;
 use crate::LOG;
 
@@ -94,7 +95,6 @@ pub fn check_name(name: &str) -> Result<(), CertificateError> {
 }
 
 /// A CA whose certificate and key are the files `ca.pem` and `ca.key` in a directory.
-#[doc(alias = "CertificateAuthority")]
 pub struct Authority {
     dir: PathBuf,
     issuer: Issuer<'static, KeyPair>,

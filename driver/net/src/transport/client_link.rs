@@ -25,7 +25,7 @@ use crate::LOG;
 
 /// A client connection, which may already be closed.
 #[derive(Debug)]
-pub struct ClientLink {
+pub(crate) struct ClientLink {
     /// The name from the client's hello, for logs.
     pub name: String,
     /// The client's remote address.

@@ -39,7 +39,6 @@ pub enum ConnectionError {
     #[error("closed by the other side")]
     Closed,
     /// Nothing was received within this timeout.
-    #[doc(alias = "Timeout")]
     #[error("timed out: nothing received for {0:?}")]
     Silent(std::time::Duration),
     /// A newer connection from the same peer replaced this one.

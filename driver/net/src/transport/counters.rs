@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 pub struct Count(AtomicU64);
 
 impl Count {
-    #[doc(hidden)]
+    /// Increases the count.
     pub fn add(&self, amount: u64) {
         self.0.fetch_add(amount, Ordering::Relaxed);
     }
@@ -77,7 +77,6 @@ impl fmt::Display for Counters {
 /// Further counts of what the transport refused or dropped. [`Counters`] is exhaustive and cannot
 /// take them.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct Drops {
     /// Messages for peers that could not be sent: too large, or with a subject that NATS forbids.
     pub messages_unsendable: Count,
@@ -95,7 +94,6 @@ pub struct Drops {
 impl Drops {
     /// Counts an answer by its `err_code` if it is an error. The transport calls this for the
     /// answers that it makes itself, and a monitored event loop for the others.
-    #[doc(hidden)]
     pub fn count_refusal(&self, json: &[u8]) {
         if let Some(error) = crate::client::refusal(json) {
             let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
@@ -104,7 +102,6 @@ impl Drops {
     }
 
     /// The number of refused requests by `err_code`.
-    #[doc(hidden)]
     pub fn refusals(&self) -> BTreeMap<u16, u64> {
         self.refusals.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tokio_rustls::rustls::crypto::SupportedKxGroup;
 
 pub(super) use self::call::{CALLER, respond};
-use super::tls::Proof;
+use super::security::Proof;
 use super::{Inbound, Reloader, Shared, Transport};
 use crate::LOG;
 use crate::text::printable;
@@ -31,6 +31,7 @@ pub type StoreRoster = Arc<dyn Fn(&Roster) -> Result<(), String> + Send + Sync>;
 /// The settings with which a server finds and admits the others.
 #[derive(Clone, Default)]
 pub struct Routing {
+    /// The addresses that the server dials first.
     pub routes: Vec<Route>,
     /// The `HOST` or `HOST:PORT` that the server announces, if not the one that it listens on.
     pub advertise: Option<String>,
@@ -61,8 +62,11 @@ impl std::fmt::Debug for Routing {
 
 /// The argument of [`Transport::start_with`].
 pub struct Start {
+    /// The state of the search for the cluster.
     pub formation: Formation,
+    /// The routes, and their logins.
     pub routing: Routing,
+    /// Makes a changed roster durable.
     pub store: StoreRoster,
 }
 
@@ -213,7 +217,6 @@ async fn perform(job: Job, shared: Arc<Shared>, store: StoreRoster) {
 
 impl Transport {
     /// Gives the formation an input, if the transport has one.
-    #[doc(hidden)]
     pub fn form<T>(&self, input: impl FnOnce(&mut Formation, Time) -> T) -> Option<T> {
         self.shared.form(input)
     }
@@ -221,7 +224,6 @@ impl Transport {
 
 impl Reloader {
     /// Replaces the routes and logins.
-    #[doc(hidden)]
     pub fn set_routing(&self, routing: Routing) {
         let Some(shared) = self.0.upgrade() else { return };
         if let Some(discovery) = &shared.discovery {

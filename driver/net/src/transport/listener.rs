@@ -20,7 +20,7 @@ use super::discovery::{CALLER, IDENTITY, respond};
 use super::frame::{FrameError, Kind};
 use super::reload::Reloads;
 use super::rights::Rights;
-use super::tls::{Connection, Proof};
+use super::security::{Connection, Proof};
 use super::{Inbound, MAX_HANDSHAKES, Shared};
 use crate::LOG;
 

@@ -20,7 +20,6 @@ const MAX_SPARE_CAPACITY: usize = 2 * FRAME_FULL;
 const MAX_SPARE_BUFFERS: usize = 4;
 
 /// The reason that an outbox rejected an item.
-#[doc(alias = "SendError")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum NotTaken {
@@ -38,7 +37,7 @@ pub enum NotTaken {
 /// One of an outbox's two queues. A full lane does not block the other, and items are ordered only
 /// within a lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lane {
+pub(crate) enum Lane {
     /// Latency-sensitive traffic, which is written first.
     Live = 0,
     /// Catchup traffic, which may fill a whole window. It is written when the live lane is empty.
@@ -47,7 +46,7 @@ pub enum Lane {
 
 /// The send queue of one connection. It is closed until [`Outbox::open`].
 #[derive(Debug)]
-pub struct Outbox {
+pub(crate) struct Outbox {
     state: Mutex<State>,
     filled: Notify,
     limit: usize,
@@ -75,13 +74,13 @@ struct Queue {
 
 impl Outbox {
     /// Creates an outbox in which each lane rejects items once it holds `limit` bytes.
-    pub fn new(limit: usize) -> Self {
+    pub(crate) fn new(limit: usize) -> Self {
         Self { state: Mutex::default(), filled: Notify::new(), limit }
     }
 
     /// Empties the outbox and opens it for a connection whose other side accepts items of up to
     /// `max_item` bytes.
-    pub fn open(&self, max_item: u64) {
+    pub(crate) fn open(&self, max_item: u64) {
         let mut state = self.state();
         state.reset();
         state.open = true;
@@ -90,18 +89,18 @@ impl Outbox {
 
     /// Drops the queued items, stops the writer, and rejects new items until the outbox is
     /// reopened.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.state().reset();
         self.filled.notify_one();
     }
 
     /// Bytes queued and not yet written.
-    pub fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.state().waiting()
     }
 
     /// Whether the outbox is open, which means that there is a connection.
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.state().open
     }
 
@@ -109,7 +108,12 @@ impl Outbox {
     ///
     /// # Errors
     /// [`NotTaken`]; the item is not queued.
-    pub fn push<T: Serialize>(&self, lane: Lane, kind: Kind, item: &T) -> Result<(), NotTaken> {
+    pub(crate) fn push<T: Serialize>(
+        &self,
+        lane: Lane,
+        kind: Kind,
+        item: &T,
+    ) -> Result<(), NotTaken> {
         let mut state = self.state();
         if !state.open {
             return Err(NotTaken::Closed);
@@ -129,7 +133,7 @@ impl Outbox {
     }
 
     /// Queues a frame without a body.
-    pub fn push_empty(&self, kind: Kind) {
+    pub(crate) fn push_empty(&self, kind: Kind) {
         let mut state = self.state();
         if state.open {
             let State { lanes: [live, _], spare, .. } = &mut *state;
@@ -145,7 +149,7 @@ impl Outbox {
     ///
     /// # Errors
     /// The writer's error.
-    pub async fn write_to(
+    pub(crate) async fn write_to(
         &self,
         mut writer: impl AsyncWrite + Unpin,
         mut after: impl FnMut(usize),

@@ -19,7 +19,7 @@ use super::discovery::IDENTITY;
 use super::frame::{FrameError, Kind};
 use super::outbox::Outbox;
 use super::reload::Reloads;
-use super::tls::{Connection, Proof, Security};
+use super::security::{Connection, Proof, Security};
 use super::{Inbound, Shared};
 use crate::LOG;
 

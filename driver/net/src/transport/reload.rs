@@ -13,7 +13,7 @@ use super::connection::ConnectionError;
 use super::discovery::Routing;
 use super::outbox::Outbox;
 use super::peer_link::{PeerLink, keep_connected};
-use super::tls::{Connection, Proof, Security};
+use super::security::{Connection, Proof, Security};
 use super::{Shared, Transport};
 
 /// A handle that changes a running transport. It does nothing once the transport has ended.

@@ -14,7 +14,6 @@ pub trait Requester: Debug + Send + Sync {
 }
 
 /// The size of a published message in bytes; `None` for any other request.
-#[doc(hidden)]
 pub(crate) fn published_bytes(request: &Request) -> Option<usize> {
     match request {
         Request::Publish { subject, header, payload } => {

@@ -12,7 +12,6 @@ impl Transport {
     ///
     /// # Errors
     /// [`TransportError::Nats`] if the settings are invalid, or the server rejects the connection.
-    #[doc(hidden)]
     pub async fn answer_nats_requests<F: Future<Output = Option<String>> + Send>(
         &mut self,
         access: nats::NatsAccess,

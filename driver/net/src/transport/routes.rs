@@ -20,7 +20,7 @@ use super::body::Role;
 use super::connection::{ConnectionError, FrameReader, write_hello};
 use super::listener::admit;
 use super::reload::Reloads;
-use super::tls::{Connection, Proof};
+use super::security::{Connection, Proof};
 use super::{MAX_HANDSHAKES, Shared, Transport};
 use crate::LOG;
 
@@ -64,7 +64,6 @@ type Current = watch::Receiver<Arc<Shared>>;
 
 impl Transport {
     /// Starts to accept routes. Only the result of the first call gets any.
-    #[doc(hidden)]
     pub fn routes(&self) -> Routes {
         let (sender, accepted) = mpsc::channel(MAX_HANDSHAKES);
         let _ = self.shared.routes.set(sender);
@@ -77,7 +76,6 @@ impl Transport {
     }
 
     /// Closes the port and all connections, for a node that has neither peers nor native clients.
-    #[doc(hidden)]
     pub fn close_port(&mut self) {
         self.tasks.abort_all();
     }

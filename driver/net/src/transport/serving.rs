@@ -37,19 +37,16 @@ pub trait LocalClients: std::fmt::Debug + Send + Sync {
 
 impl Transport {
     /// Serves the clients of a listener in this process, instead of those of a NATS server.
-    #[doc(hidden)]
     pub fn serve_local(&mut self, clients: Box<dyn LocalClients>) {
         self.local = Some(clients);
     }
 
     /// See [`LocalClients::withdraw`].
-    #[doc(hidden)]
     pub fn withdraw_from_local_clients(&mut self) {
         self.local.iter_mut().for_each(|local| local.withdraw());
     }
 
     /// Whether the node serves a listener in this process, and has events to take or a backlog.
-    #[doc(hidden)]
     pub fn has_local_requests(&self, has_backlog: impl FnOnce() -> bool) -> bool {
         self.local.as_ref().is_some_and(|local| local.has_events() || has_backlog())
     }

@@ -7,11 +7,11 @@ use bytes::{Buf, BufMut, Bytes};
 use jetwake::command::Destination;
 use jetwake::ids::PeerId;
 use jetwake::subject::Subject;
+use jetwake_net::internals::Inbound;
+use jetwake_net::internals::body::PeerMessage;
 use tokio::sync::mpsc;
 
 use super::HandleError;
-use crate::transport::Inbound;
-use crate::transport::body::PeerMessage;
 
 /// The first byte of a message: the version of its format.
 const VERSION: u8 = 1;

@@ -14,11 +14,11 @@ use bytes::Bytes;
 use jetwake::command::{Answer, Message};
 use jetwake::event::Request;
 use jetwake::wire::ApiError;
+use jetwake_net::internals::{ClientRequest, Requester};
 use serde::Deserialize;
 use serde_json::json;
 
 use super::{ConsumerHandle, Delivery, HandleError, Hub};
-use crate::transport::{ClientRequest, Requester};
 
 /// Maximum time for which a pull waits. It outlives a client that disconnects.
 const MAX_WAIT: Duration = Duration::from_secs(30);

@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::task::Poll;
 
-use crate::disk::LoneCommit;
+use jetwake_disk::internals::LoneCommit;
 
 /// What a turn has exchanged with the network.
 #[derive(Clone, Copy, Debug, Default)]

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use jetwake::command::Answer;
 use jetwake::ids::{GroupId, RequestId};
 use jetwake::time::Time;
+use jetwake_net::internals::Requester;
 use slab::Slab;
 
 use super::OWN_REQUEST;
 use crate::LOG;
 use crate::embed::FIRST_HANDLE_REQUEST;
-use crate::transport::Requester;
 
 /// The requests that the node has not answered yet. Slots are reused, so a request's ID combines
 /// its slot with a counter.

@@ -3,10 +3,11 @@
 use jetwake::memory::MemoryDisk;
 use jetwake::options::DiskFeatures;
 use jetwake::{Command, Event};
+use jetwake_disk::internals::{LoneCommit, ServerDisk};
 use tokio::sync::mpsc;
 
 use crate::LOG;
-use crate::disk::{Disk, LoneCommit};
+use crate::disk::Disk;
 use crate::runtime::Storage;
 
 /// The time for which a server that stops waits for its disk.
@@ -61,7 +62,11 @@ impl<S: Storage> Storage for Backend<S> {
     }
 
     fn take_lone_commit(&mut self, has_requests: bool) -> Option<LoneCommit> {
-        if let Self::Disk(disk) = self { disk.take_lone_commit(has_requests) } else { None }
+        if let Self::Disk(disk) = self {
+            ServerDisk::take_lone_commit(&mut **disk, has_requests)
+        } else {
+            None
+        }
     }
 
     fn has_ended(&self) -> bool {

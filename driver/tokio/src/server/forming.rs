@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use jetwake::event::Opened;
 use jetwake::internals::formation::{Card, Formation};
+use jetwake_disk::internals::roster;
+use jetwake_net::internals::discovery::Start;
 
-use crate::disk::{DiskError, roster};
+use crate::disk::DiskError;
 use crate::randomness;
 use crate::settings::ServerConfig;
-use crate::transport::discovery::Start;
 
 /// Takes the meta group's disk, which is the last of `opened`.
 pub(super) fn start(

@@ -30,7 +30,7 @@ impl JetStream {
             || budget.or_else(environment_limit).into_iter().chain(machine_memory()).min();
         let memory = self.max_memory_store.or_else(|| available().map(share));
         let disk = self.max_file_store.or_else(|| {
-            let usage = crate::disk::usage(&settings.dir);
+            let usage = jetwake_disk::internals::usage(&settings.dir);
             let used: u64 = usage.parts.iter().map(|(_, bytes)| bytes).sum();
             Some(share(usage.available?.saturating_add(used)))
         });

@@ -3,10 +3,10 @@
 use std::fmt::Display;
 use std::path::PathBuf;
 
+use jetwake_net::internals::redact_urls;
 use thiserror::Error;
 
 use crate::text::printable;
-use crate::transport::redact_urls;
 
 /// Maximum characters of an error text. The list of all limits fits.
 const MAX_CHARS: usize = 1000;

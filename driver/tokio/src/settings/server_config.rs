@@ -38,7 +38,7 @@ pub struct ServerConfig {
     pub max_memory: Option<u64>,
     /// The routes from which `jetwake serve` finds its peers and the members of its meta group.
     #[doc(hidden)]
-    pub routing: Option<crate::transport::discovery::Routing>,
+    pub routing: Option<jetwake_net::internals::discovery::Routing>,
 }
 
 impl From<Settings> for ServerConfig {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jetwake::Time;
-use jetwake_auth::{Change, Deletion, KeyKind, PublicKey, Registry, Source};
+use jetwake_auth::internals::{Change, Deletion, KeyKind, PublicKey, Registry, Source};
 use serde_json::json;
 
 use crate::registry::{key, operator, registry, signed, take};

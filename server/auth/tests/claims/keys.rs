@@ -2,7 +2,7 @@
 
 use crc::{CRC_16_XMODEM, Crc};
 use data_encoding::{BASE32_NOPAD, HEXLOWER};
-use jetwake_auth::{KeyKind, PublicKey};
+use jetwake_auth::internals::{KeyKind, PublicKey};
 
 const ZERO: &str = "0000000000000000000000000000000000000000000000000000000000000000";
 const ONE: &str = "0100000000000000000000000000000000000000000000000000000000000000";

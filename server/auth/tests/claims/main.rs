@@ -10,7 +10,7 @@ mod users;
 use std::time::Duration;
 
 use jetwake::Time;
-use jetwake_auth::{
+use jetwake_auth::internals::{
     AllowedAlgorithms, Applicant, Callout, CalloutSettings, Grant, KeyKind, PublicKey, Request,
     ServerDescription, SigningKey, Zone,
 };

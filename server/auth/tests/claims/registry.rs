@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jetwake::Time;
 use jetwake::internals::Random;
-use jetwake_auth::{
+use jetwake_auth::internals::{
     Account, Applicant, Change, Credential, Deletion, KeyKind, Operator, PublicKey, Registry,
     SigningKey, Source, Trust, Zone,
 };

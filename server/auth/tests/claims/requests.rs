@@ -1,7 +1,7 @@
 //! The content of requests, and the logins that need one.
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
-use jetwake_auth::{
+use jetwake_auth::internals::{
     Applicant, CalloutSettings, ConnectOptions, KeyKind, PublicKey, TlsSession, Verifier,
 };
 use jetwake_router::{NATS_VERSION, Permissions};

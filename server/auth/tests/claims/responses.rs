@@ -4,7 +4,7 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use crypto_box::aead::Aead;
 use crypto_box::{SalsaBox, SecretKey};
 use data_encoding::BASE32_NOPAD;
-use jetwake_auth::{Applicant, KeyKind, PublicKey, SigningKey};
+use jetwake_auth::internals::{Applicant, KeyKind, PublicKey, SigningKey};
 use serde_json::json;
 
 use crate::{Login, NOW, assert_refused, issue, issuer, stranger};

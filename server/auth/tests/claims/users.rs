@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jetwake_auth::{Applicant, KeyKind, SigningKey};
+use jetwake_auth::internals::{Applicant, KeyKind, SigningKey};
 use serde_json::{Value, json};
 
 use crate::{Login, NOW, assert_refused, issue, issuer, stranger};

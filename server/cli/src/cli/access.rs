@@ -8,8 +8,9 @@ use std::str::FromStr;
 
 use crate::client::{Access, NodeAddress};
 use crate::settings::DEFAULT_CLUSTER;
-use crate::transport::tls::{Security, TlsFiles};
+use crate::transport::tls::TlsFiles;
 use clap::Args;
+use jetwake_net::internals::Security;
 
 use super::{Failure, flag_or_variable};
 

@@ -209,7 +209,7 @@ fn announce(server: &Server) -> anyhow::Result<()> {
     let mut out = std::io::stdout();
     match writeln!(out, "listening on {}", server.address()).and_then(|()| out.flush()) {
         // The output may go to a file beside the data.
-        Err(error) if jetwake_disk::is_full(&error) => Ok(()),
+        Err(error) if jetwake_disk::internals::is_full(&error) => Ok(()),
         printed => printed.context("stdout"),
     }
 }

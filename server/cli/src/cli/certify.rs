@@ -5,10 +5,9 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use crate::clock::Clock;
-use crate::transport::Rights;
-use crate::transport::certificates::{Authority, CertificateError, Holder, check_name};
-use crate::transport::tls::can_be_certified;
 use clap::Args;
+use jetwake_net::internals::certificates::{Authority, CertificateError, Holder, check_name};
+use jetwake_net::internals::{Rights, can_be_certified};
 
 use super::Failure;
 

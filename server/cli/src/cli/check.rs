@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 use clap::Args;
-use jetwake_tokio::disk::check::{self, StreamReplica, check_encrypted};
+use jetwake_disk::internals::check::{self, StreamReplica, check_encrypted};
 
 use self::backup::Backup;
 use super::Failure;

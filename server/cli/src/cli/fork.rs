@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::anyhow;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use jetwake_tokio::disk::roster;
+use jetwake_disk::internals::roster;
 
 use super::Failure;
 use crate::text::printable;

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
-use jetwake_import::{Store, Summary};
+use jetwake_import::internals::{Store, Summary};
+use jetwake_net::internals::text::printable;
 use jetwake_serve::{Config, Obstacle, Rehearsal, Server};
-use jetwake_tokio::text::printable;
 
 use super::keys::KeyArguments;
 use super::{Failure, block_on};

@@ -93,7 +93,7 @@ impl LogArguments {
         file: Option<&Path>,
     ) -> Result<LogFormat, Failure> {
         *log_file() = match file.map(LogFile::open) {
-            Some(Err(why)) if why.downcast_ref().is_some_and(jetwake_disk::is_full) => {
+            Some(Err(why)) if why.downcast_ref().is_some_and(jetwake_disk::internals::is_full) => {
                 let _ = writeln!(stderr(), "{why:#}; the log goes to stderr until a reload");
                 None
             }

@@ -45,11 +45,11 @@ use std::process::ExitCode;
 
 use crate::decode::shorten;
 use crate::text::printable;
-use crate::transport::redact_urls;
 use clap::{Parser, Subcommand};
 use rustix::fs::Mode;
 use tracing::level_filters::LevelFilter;
 
+use jetwake_net::internals::redact_urls;
 use log::{LogArguments, LogFormat};
 
 /// Maximum bytes of the error that ends the program; it can quote input of any length.

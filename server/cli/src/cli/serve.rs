@@ -397,7 +397,7 @@ struct RunFile(PathBuf);
 impl RunFile {
     fn write(path: PathBuf, contents: &str) -> anyhow::Result<Self> {
         match std::fs::write(&path, contents) {
-            Err(error) if jetwake_disk::is_full(&error) => {
+            Err(error) if jetwake_disk::internals::is_full(&error) => {
                 tracing::warn!("{}: {error}; the server runs without this file", path.display());
             }
             written => written.with_context(|| path.display().to_string())?,

@@ -12,12 +12,13 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use jetwake::time::Time;
+use jetwake_net::internals::Security;
+use jetwake_net::internals::certificates::Authority;
 use tokio::time::sleep;
 
 use super::DemoError;
 use crate::client::{Access, NodeAddress};
-use crate::transport::certificates::Authority;
-use crate::transport::tls::{Security, TlsFiles};
+use crate::transport::tls::TlsFiles;
 
 /// The names of the servers.
 pub(super) const SERVERS: [&str; 3] = ["n1", "n2", "n3"];

@@ -5,11 +5,11 @@ use std::io::{BufWriter, Write};
 use std::path::PathBuf;
 
 use async_nats::Message;
+use jetwake_disk::internals::create_private;
 use serde::Serialize;
 
 use super::TapError;
 use crate::decode::hex;
-use crate::disk::create_private;
 
 /// A recording that is open for writing.
 pub(super) struct Recording {

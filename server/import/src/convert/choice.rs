@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use jetwake::ids::PeerId;
-use jetwake_disk::check::ReplicaState;
+use jetwake_disk::internals::check::ReplicaState;
 
 use crate::{ImportError, Result};
 

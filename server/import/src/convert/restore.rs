@@ -5,7 +5,7 @@ use std::time::Duration;
 use jetwake::command::Message;
 use jetwake::internals::stream::{RESTORE_CREATED, RESTORE_PEERS};
 use jetwake::wire::{BackupWriter, GoTime, StreamConfig, StreamInfoState};
-use jetwake_disk::check::SettledReplica;
+use jetwake_disk::internals::check::SettledReplica;
 use serde_json::json;
 
 use crate::client::{Client, Dial};

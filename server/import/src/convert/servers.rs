@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jetwake::ids::PeerId;
-use jetwake_disk::check::ReplicaState;
+use jetwake_disk::internals::check::ReplicaState;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use jetwake_auth::{CALLOUT_INBOX, CALLOUT_SUBJECT, Request};
-use jetwake_net::randomness;
+use jetwake_auth::internals::{CALLOUT_INBOX, CALLOUT_SUBJECT, Request};
+use jetwake_net::internals::randomness;
 use jetwake_router::User;
 use tokio::sync::{mpsc, oneshot};
 

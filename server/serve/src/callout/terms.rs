@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use jetwake_auth::{AllowedAlgorithms, CalloutSettings, ServerDescription};
+use jetwake_auth::internals::{AllowedAlgorithms, CalloutSettings, ServerDescription};
 use ring::digest::{SHA256, digest};
 
 use crate::config::{Config, Credentials, Login};

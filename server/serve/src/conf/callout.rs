@@ -1,6 +1,6 @@
 //! The key `authorization.auth_callout`. Upstream: `parseAuthCallout` in `opts.go`.
 
-use jetwake_auth::{CalloutSettings, KeyKind, PublicKey};
+use jetwake_auth::internals::{CalloutSettings, KeyKind, PublicKey};
 
 use super::Result;
 use super::tls::texts;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jetwake::subject::is_valid_filter;
-use jetwake_auth::AccountHashes;
+use jetwake_auth::internals::AccountHashes;
 use jetwake_nkeys::internals::{KeyKind, KeyPair};
 
 use super::tls::{client_tls, hub_tls, refuse_if_on, timeout};

@@ -1,6 +1,6 @@
 //! The keys of operator mode. Upstream: `opts.go`, and `validateTrustedOperators` in `jwt.go`.
 
-use jetwake_auth::{
+use jetwake_auth::internals::{
     Account, AllowedAlgorithms, Applicant, Credential, KeyKind, Operator, PublicKey, Trust,
 };
 

@@ -1,6 +1,6 @@
 //! The keys `exports`, `imports` and `mappings` of an account. Upstream: `opts.go`.
 
-use jetwake_auth::AccountHashes;
+use jetwake_auth::internals::AccountHashes;
 use jetwake_router::{Destination, Export, Import, Mapping, ResponseType, SharingKind};
 
 use super::Result;

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::path::Path;
 use std::rc::Rc;
 
-use jetwake_net::text::read_file;
+use jetwake_net::internals::text::read_file;
 
 use crate::error::ServeError;
 use crate::secrets::is_bcrypt;

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use jetwake_net::text::{number, printable};
+use jetwake_net::internals::text::{number, printable};
 
 use super::syntax::{Key, Kind, Value};
 use crate::config::notes::{Note, OR_NATS_DEFAULTS};

@@ -8,8 +8,9 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use jetwake::internals::formation::Route;
-use jetwake_net::transport::discovery::{CheckCertificate, Routing, own_address};
-use jetwake_net::transport::tls::{TlsFiles, can_be_certified};
+use jetwake_net::internals::can_be_certified;
+use jetwake_net::internals::discovery::{CheckCertificate, Routing, own_address};
+use jetwake_net::transport::tls::TlsFiles;
 use jetwake_tokio::settings::ServerConfig;
 use x509_parser::parse_x509_certificate;
 
@@ -126,7 +127,7 @@ impl Config {
     /// name. It is the same throughout the process, so that a reload does not change it.
     #[doc(hidden)]
     pub fn name_if_needed(&mut self) {
-        static NUMBER: LazyLock<u64> = LazyLock::new(jetwake_net::randomness::draw);
+        static NUMBER: LazyLock<u64> = LazyLock::new(jetwake_net::internals::randomness::draw);
         let is_unnamed = self.server_name == Self::in_memory().server_name;
         if is_unnamed && self.is_clustered() && self.jetstream.is_none() {
             self.server_name = format!("jetwake-{:016x}", *NUMBER);
@@ -257,7 +258,7 @@ impl Config {
             return String::new();
         }
         match &self.client_advertise {
-            Some(address) if jetwake_net::client::has_port(address) => address.clone(),
+            Some(address) if jetwake_net::internals::client::has_port(address) => address.clone(),
             Some(host) => format!("{host}:{port}"),
             None => self.reachable_address(ip, port),
         }

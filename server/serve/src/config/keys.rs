@@ -1,6 +1,6 @@
 //! The keys of a configuration file: they open nats-server's store, and encrypt jetwake's.
 
-use jetwake_import::StoreKeys;
+use jetwake_import::internals::StoreKeys;
 use jetwake_tokio::disk::Encryption;
 
 use super::Config;

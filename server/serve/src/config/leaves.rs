@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use jetwake_auth::{KeyKind, PublicKey};
+use jetwake_auth::internals::{KeyKind, PublicKey};
 use jetwake_router::{LeafSettings, Role};
 
 use super::{ClientTls, Config, GLOBAL, Login, host_and_port, is_loopback};
@@ -284,7 +284,7 @@ impl Config {
     fn advertised_to_leaves(&self, own: &LeafListener, ip: IpAddr, port: u16) -> String {
         match &own.advertise {
             _ if own.no_advertise => String::new(),
-            Some(address) if jetwake_net::client::has_port(address) => address.clone(),
+            Some(address) if jetwake_net::internals::client::has_port(address) => address.clone(),
             Some(host) => host_and_port(host, port),
             None => self.reachable_address(ip, port),
         }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jetwake_auth::Trust;
+use jetwake_auth::internals::Trust;
 
 use super::Config;
 use crate::error::ServeError;

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use jetwake_import::{Board, Conversion, ConvertedStream};
+use jetwake_disk::internals::Owner;
+use jetwake_import::ConvertedStream;
+use jetwake_import::internals::{Board, Conversion};
 use jetwake_tokio::clock::Clock;
-use jetwake_tokio::disk::Owner;
 
 use super::{Hold, Importer, Local, with_connections};
 use crate::{Config, ServeError, Server};

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::task::{Wake, Waker};
 use std::time::Duration;
 
-use jetwake_import::{Connection, Dial, Message};
+use jetwake_import::internals::{Connection, Dial, Message};
 use jetwake_router::{Limits, Role, User};
 
 use crate::config::GLOBAL;
@@ -54,7 +54,7 @@ struct Blocking {
 
 impl Connection for Blocking {
     fn token(&self) -> String {
-        format!("{:016x}", jetwake_net::randomness::draw())
+        format!("{:016x}", jetwake_net::internals::randomness::draw())
     }
 
     fn subscribe(&self, id: usize, filter: &str) {

@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
-use jetwake_import::{Obstacle, Rehearsal, Store};
-use jetwake_tokio::disk::{check_key, spare_space};
+use jetwake_disk::internals::{check_key, spare_space};
+use jetwake_import::internals::Store;
+use jetwake_import::{Obstacle, Rehearsal};
 use rustix::fs::Access;
 
 use super::{Importer, add_accounts, target, with_connections, without_listeners};
@@ -84,7 +85,7 @@ fn check_disk(data_dir: &Path, needed: u64) -> Option<Obstacle> {
     }
     // An interrupted import keeps or frees what it has written.
     let written: u64 =
-        jetwake_tokio::disk::usage(data_dir).parts.iter().map(|(_, bytes)| bytes).sum();
+        jetwake_disk::internals::usage(data_dir).parts.iter().map(|(_, bytes)| bytes).sum();
     let spare = spare_space(existing)? + written;
     let [needed_mib, spare_mib] = [needed.div_ceil(1 << 20), spare >> 20];
     let cause = format!(

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use jetwake_auth::{CalloutSettings, KeyKind, PublicKey};
+use jetwake_auth::internals::{CalloutSettings, KeyKind, PublicKey};
 use jetwake_router::User;
 
 use super::account_of;

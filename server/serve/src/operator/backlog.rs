@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use jetwake_auth::{KeyKind, PublicKey};
+use jetwake_auth::internals::{KeyKind, PublicKey};
 
 /// The accounts in one slice. Each costs two fsyncs, and with JetStream some subscriptions on every route.
 const SLICE: usize = 32;

@@ -9,7 +9,7 @@ use std::error::Error;
 use std::sync::Arc;
 
 use jetwake::Time;
-use jetwake_auth::{Account, Change, Deletion, PublicKey, Registry, Source};
+use jetwake_auth::internals::{Account, Change, Deletion, PublicKey, Registry, Source};
 
 use super::directory::Directory;
 use super::unsaved::{Unsaved, Write};

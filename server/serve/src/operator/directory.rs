@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use jetwake::Time;
-use jetwake_auth::{Deletion, KeyKind, PublicKey};
+use jetwake_auth::internals::{Deletion, KeyKind, PublicKey};
 
 use crate::config::operator::FullResolver;
 use crate::shared::wall_clock;
@@ -141,7 +141,8 @@ impl Directory<'_> {
 
     fn replace(&self, path: &Path, text: &str, modified: Option<Time>) -> io::Result<()> {
         // Several servers on one machine may share the directory.
-        let draft = self.0.dir.join(format!("draft-{:016x}", jetwake_net::randomness::draw()));
+        let draft =
+            self.0.dir.join(format!("draft-{:016x}", jetwake_net::internals::randomness::draw()));
         let write = || {
             let mut file = File::options().write(true).create_new(true).mode(0o600).open(&draft)?;
             file.write_all(text.as_bytes())?;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use jetwake_auth::{Applicant, Credential, Pass, PublicKey, Zone};
+use jetwake_auth::internals::{Applicant, Credential, Pass, PublicKey, Zone};
 
 use super::{Authority, Standing, await_node};
 use crate::admission::Failure;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jetwake::Time;
-use jetwake_auth::{Account, Change, Deletion, KeyKind, PublicKey, Source};
-use jetwake_net::randomness;
+use jetwake_auth::internals::{Account, Change, Deletion, KeyKind, PublicKey, Source};
+use jetwake_net::internals::randomness;
 use jetwake_router::{Role, STAMP, User};
 
 use super::backlog::Backlog;

@@ -1,6 +1,6 @@
 //! The resolver's responses.
 
-use jetwake_auth::PublicKey;
+use jetwake_auth::internals::PublicKey;
 use serde_json::{Value, json};
 
 use super::books::Outcome;

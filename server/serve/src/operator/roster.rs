@@ -6,7 +6,7 @@ use std::mem::take;
 use jetwake::Time;
 use jetwake::event::ClientEvent;
 use jetwake::options::AccountOptions;
-use jetwake_auth::{JetStreamLimits, PublicKey, Registry};
+use jetwake_auth::internals::{JetStreamLimits, PublicKey, Registry};
 use jetwake_router::Sharing;
 use jetwake_tokio::settings::{Account, JetStream};
 
@@ -106,8 +106,9 @@ impl Roster {
         }
         self.notices.replace(notices);
         if let Some(backend) = &self.backend {
-            let is_application =
-                |account: &&jetwake_auth::Account| account.key().to_string() != self.system_account;
+            let is_application = |account: &&jetwake_auth::internals::Account| {
+                account.key().to_string() != self.system_account
+            };
             let applications: Vec<_> = valid.into_iter().filter(is_application).collect();
             self.streams.follow(shared, backend, &applications, &mut update);
         }
@@ -172,7 +173,7 @@ impl Streams {
         &mut self,
         shared: &Shared,
         backend: &Backend,
-        applications: &[&jetwake_auth::Account],
+        applications: &[&jetwake_auth::internals::Account],
         update: &mut Update,
     ) {
         let mut numbered = shared.with(|state| state.router.identity().accounts.clone());

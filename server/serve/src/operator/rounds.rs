@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use jetwake_auth::PublicKey;
+use jetwake_auth::internals::PublicKey;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use jetwake::Time;
-use jetwake_auth::{Deletion, PublicKey};
+use jetwake_auth::internals::{Deletion, PublicKey};
 
 use super::directory::Directory;
 use crate::config::operator::FullResolver;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use jetwake_net::transport::authorities::{Authorities, Purpose};
-use jetwake_net::transport::pem;
-use jetwake_net::transport::verifier::{ServerPolicy, Verifier, system_roots};
+use jetwake_net::internals::authorities::{Authorities, Purpose};
+use jetwake_net::internals::pem;
+use jetwake_net::internals::verifier::{ServerPolicy, Verifier, system_roots};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;

@@ -23,7 +23,7 @@ pub(crate) fn versions(tls: &ClientTls) -> &'static [&'static SupportedProtocolV
 }
 
 pub(crate) fn provider(tls: &ClientTls) -> Result<CryptoProvider, String> {
-    let (mut provider, mut missing) = (jetwake_net::crypto::provider(), Vec::new());
+    let (mut provider, mut missing) = (jetwake_net::internals::crypto::provider(), Vec::new());
     let all = provider.cipher_suites.clone();
     provider.cipher_suites.retain(|it| tls.cipher_suites.is_empty() || it.tls13().is_some());
     for name in &tls.cipher_suites {

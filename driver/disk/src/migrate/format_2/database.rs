@@ -11,8 +11,8 @@ use fjall::{Keyspace, KeyspaceCreateOptions};
 use jetwake::event::Failure;
 
 use super::journal;
-use crate::MAX_OPEN_TABLES;
 use crate::failure::{damage, from_io};
+use crate::volume::MAX_OPEN_TABLES;
 
 /// Size of fjall's `version` file, in bytes.
 const VERSION_BYTES: u64 = 4;

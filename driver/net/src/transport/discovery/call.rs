@@ -19,7 +19,7 @@ use crate::transport::body::{Hello, Role, decode_one};
 use crate::transport::connection::{ConnectionError, FrameReader, write_frame};
 use crate::transport::frame::Kind;
 use crate::transport::peer_link::{Dialed, exchange_hellos};
-use crate::transport::tls::Proof;
+use crate::transport::security::Proof;
 
 /// The name in a caller's hello.
 pub(in crate::transport) const CALLER: &str = "$JW.CALL";

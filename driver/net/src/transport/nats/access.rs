@@ -130,18 +130,19 @@ pub struct Endpoints {
     pub tls: Option<ClientConfig>,
 }
 
-impl NatsAccess {
-    /// Validates these settings and their files.
-    #[doc(hidden)]
-    pub fn endpoints(&self) -> Result<Endpoints, NatsError> {
-        let Urls { servers, user_info } = Urls::parse(&self.servers)?;
-        self.check_prefix()?;
-        let login = Login::new(self, user_info);
+impl Endpoints {
+    /// Validates the settings and their files.
+    pub fn new(access: &NatsAccess) -> Result<Self, NatsError> {
+        let Urls { servers, user_info } = Urls::parse(&access.servers)?;
+        access.check_prefix()?;
+        let login = Login::new(access, user_info);
         login.prove(b"")?;
         let urls = servers.iter().map(ToString::to_string).collect();
-        Ok(Endpoints { urls, login, tls: self.custom_tls()? })
+        Ok(Self { urls, login, tls: access.custom_tls()? })
     }
+}
 
+impl NatsAccess {
     /// The file paths in these settings, so that the caller can resolve relative ones.
     pub fn paths(&mut self) -> impl Iterator<Item = &mut PathBuf> {
         let Self { credentials, nkey, ca, certificate, key, .. } = self;

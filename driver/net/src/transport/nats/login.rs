@@ -14,26 +14,39 @@ use crate::transport::pem;
 
 /// The one kind of credentials that a connection uses.
 #[derive(Clone)]
-#[doc(hidden)]
 pub enum Login {
+    /// None.
     Anonymous,
+    /// A file with a user's JWT and seed.
     Credentials(PathBuf),
+    /// A file with a seed.
     Nkey(PathBuf),
+    /// A token.
     Token(String),
-    User { name: String, password: String },
+    /// A user and a password.
+    User {
+        /// The user's name.
+        name: String,
+        /// The password, which may be empty.
+        password: String,
+    },
 }
 
 /// The fields of `CONNECT` that authenticate a connection.
 #[derive(Default, Serialize)]
-#[doc(hidden)]
 pub struct Proof {
+    /// The user's JWT.
     pub jwt: Option<String>,
+    /// The public key that has signed the nonce, unless the JWT names it.
     pub nkey: Option<String>,
     /// `CONNECT` has it as `sig`, in base64.
     #[serde(skip)]
     pub signature: Option<Vec<u8>>,
+    /// The token.
     pub auth_token: Option<String>,
+    /// The user's name.
     pub user: Option<String>,
+    /// The user's password.
     pub pass: Option<String>,
 }
 

@@ -2,13 +2,13 @@
 //!
 //! Both use one codec, one login and one reconnect loop.
 
-mod access;
+pub(crate) mod access;
 mod clients;
 mod codec;
 mod connection;
 mod dial;
-mod login;
-mod peers;
+pub(crate) mod login;
+pub(crate) mod peers;
 mod probe;
 mod sender;
 mod subscriptions;
@@ -16,11 +16,7 @@ mod tls;
 mod urls;
 mod warnings;
 
-#[doc(hidden)]
-pub use access::{Endpoints, hint};
 pub use access::{NatsAccess, NatsError};
 pub(super) use clients::ClientsLink;
 pub use clients::{ServedStream, Service};
-#[doc(hidden)]
-pub use login::{Login, Proof};
 pub(super) use peers::PeersLink;

@@ -28,32 +28,35 @@ use crate::LOG;
 use crate::transport::body::PeerMessage;
 use crate::transport::{Bounds, Counters, Drops, Inbound, Shared};
 
-impl NatsAccess {
-    /// Lowers the limits on what a leader appends to fit the server's `max_payload`: a record that
-    /// cannot reach the followers would block all commits in its group. Messages from peers may
-    /// still be larger, because a server forwards whatever another server accepted.
-    ///
-    /// # Errors
-    /// [`NatsError`] if the server is unreachable now, rejects the connection, or has too small a
-    /// `max_payload`.
-    #[doc(hidden)]
-    pub async fn bound(&self, name: &str, limits: Limits) -> Result<Limits, NatsError> {
-        let found = self.max_payload(name).await?;
-        let max = found.saturating_sub(REPLICATION_OVERHEAD);
-        if max == 0 {
-            return Err(NatsError::SmallMessages { servers: self.shown_servers(), found });
-        }
-        let max = ByteCount::new(max);
-        if limits.message > max {
-            tracing::info!(target: LOG, "message size limited to {max} bytes by the NATS server's max_payload");
-        }
-        Ok(Limits {
-            message: limits.message.min(max),
-            append_entry_bytes: limits.append_entry_bytes.min(max),
-            ..limits
-        })
+/// Lowers the limits on what a leader appends to fit the server's `max_payload`: a record that
+/// cannot reach the followers would block all commits in its group. Messages from peers may
+/// still be larger, because a server forwards whatever another server accepted.
+///
+/// # Errors
+/// [`NatsError`] if the server is unreachable now, rejects the connection, or has too small a
+/// `max_payload`.
+pub async fn fit_limits(
+    access: &NatsAccess,
+    name: &str,
+    limits: Limits,
+) -> Result<Limits, NatsError> {
+    let found = access.max_payload(name).await?;
+    let max = found.saturating_sub(REPLICATION_OVERHEAD);
+    if max == 0 {
+        return Err(NatsError::SmallMessages { servers: access.shown_servers(), found });
     }
+    let max = ByteCount::new(max);
+    if limits.message > max {
+        tracing::info!(target: LOG, "message size limited to {max} bytes by the NATS server's max_payload");
+    }
+    Ok(Limits {
+        message: limits.message.min(max),
+        append_entry_bytes: limits.append_entry_bytes.min(max),
+        ..limits
+    })
+}
 
+impl NatsAccess {
     /// The `max_payload` of the first server that accepts a connection.
     async fn max_payload(&self, name: &str) -> Result<u64, NatsError> {
         let (mut dialer, mut failures) = (Dialer::for_peers(self, name)?, Vec::new());

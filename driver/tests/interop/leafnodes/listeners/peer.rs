@@ -69,7 +69,8 @@ fn secure(stream: Box<dyn Duplex>, keys: &Path, offer: Offer) -> Box<dyn Duplex>
         true => &[&tokio_rustls::rustls::version::TLS12][..],
         false => tokio_rustls::rustls::DEFAULT_VERSIONS,
     };
-    let builder = ClientConfig::builder_with_provider(Arc::new(jetwake_net::crypto::provider()));
+    let builder =
+        ClientConfig::builder_with_provider(Arc::new(jetwake_net::internals::crypto::provider()));
     let builder = builder.with_protocol_versions(versions).unwrap().with_root_certificates(roots);
     let config = if offer.certificate.is_empty() {
         builder.with_no_client_auth()

@@ -13,8 +13,8 @@ use jetwake::internals::stream::{UNCLAIMED_THROUGH, message_size};
 use jetwake::wire::{
     BackupWriter, GoTime, RetentionPolicy, StorageType, StreamConfig, StreamInfoState,
 };
-use jetwake_disk::check::{ReplicaSummary, StreamReplica};
-use jetwake_disk::create_private;
+use jetwake_disk::internals::check::{ReplicaSummary, StreamReplica};
+use jetwake_disk::internals::create_private;
 use jetwake_tokio::clock::Clock;
 use serde::Serialize;
 

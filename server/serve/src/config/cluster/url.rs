@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use jetwake_net::transport::discovery::CheckLogin;
+use jetwake_net::internals::discovery::CheckLogin;
 use percent_encoding::percent_decode_str;
 use ring::digest::{SHA256, digest};
 

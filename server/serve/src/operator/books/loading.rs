@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jetwake::Time;
-use jetwake_auth::{Account, Change, PublicKey, Refusal, Registry, Source};
+use jetwake_auth::internals::{Account, Change, PublicKey, Refusal, Registry, Source};
 
 use super::{Books, Outcome};
 use crate::LOG;
