@@ -31,7 +31,7 @@ use crate::transport::body::{Answered, Asked, Hello, Role, decode_answers, decod
 use crate::transport::frame::{FrameError, Kind};
 use crate::transport::security::Security;
 use crate::transport::{
-    Connection, ConnectionError, Dialed, FrameReader, Lane, NotTaken, Outbox, dial,
+    Connection, ConnectionError, Dialed, FrameReader, Lane, Outbox, SendError, dial,
 };
 
 type Result<T, E = ClientError> = std::result::Result<T, E>;
@@ -128,7 +128,7 @@ pub enum ClientError {
         /// The node.
         node: String,
         /// The reason that the send queue rejected the request.
-        why: NotTaken,
+        why: SendError,
     },
     /// The node refused the request, with nats-server's error code and text.
     #[error("{}", printable(&.0.to_string()))]
@@ -144,12 +144,12 @@ pub enum ClientError {
         expected: &'static str,
     },
     /// The stream has no leader, or the leader is unreachable.
-    #[error("no leader of stream {stream:?} within {patience:?}; last: {last}")]
+    #[error("no leader of stream {stream:?} within {timeout:?}; last: {last}")]
     NoLeader {
         /// The stream.
         stream: String,
         /// The timeout of the search.
-        patience: Duration,
+        timeout: Duration,
         /// The error from the last attempt.
         last: String,
     },
@@ -197,7 +197,7 @@ impl Client {
         let dialed = dial(&access.security, node.certified_name(), &node.address, &own);
         let dialed = timeout(NODE_TIMEOUT, dialed).await;
         let Dialed { frames, writer, hello } =
-            dialed.unwrap_or(Err(ConnectionError::Silent(NODE_TIMEOUT))).map_err(failed)?;
+            dialed.unwrap_or(Err(ConnectionError::Timeout(NODE_TIMEOUT))).map_err(failed)?;
         if let Some(expected) = node.name.as_ref().filter(|name| **name != hello.name) {
             let text = format!("found server {:?}, expected {expected:?}", hello.name);
             return Err(failed(ConnectionError::Identity(text)));
@@ -225,7 +225,7 @@ impl Client {
     pub async fn leader(&mut self, stream: &str) -> Result<String> {
         let info = timeout(NODE_TIMEOUT, self.info(stream))
             .await
-            .map_err(|_| self.failed(ConnectionError::Silent(NODE_TIMEOUT)))??;
+            .map_err(|_| self.failed(ConnectionError::Timeout(NODE_TIMEOUT)))??;
         let leader = info.pointer("/cluster/leader").and_then(Value::as_str);
         Ok(leader.unwrap_or_default().to_owned())
     }

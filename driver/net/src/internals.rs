@@ -6,7 +6,7 @@ pub use crate::transport::connections::{
 };
 pub use crate::transport::counters::{Count, Counters, Drops};
 pub use crate::transport::interest::Interest;
-pub use crate::transport::outbox::NotTaken;
+pub use crate::transport::outbox::SendError;
 pub use crate::transport::redact::redact_urls;
 pub use crate::transport::reload::Reloader;
 pub use crate::transport::requester::{ClientRequest, Requester};

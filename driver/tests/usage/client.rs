@@ -144,7 +144,7 @@ fn publisher(nodes: &[&Node]) -> Publisher {
     let nodes = nodes.iter().map(|node| node.address.clone()).collect();
     let settings = PublisherSettings {
         window: 100,
-        patience: Duration::from_secs(20),
+        timeout: Duration::from_secs(20),
         silence: Duration::from_millis(200),
     };
     Publisher::new(nodes, test_access(), "S", settings)
@@ -155,7 +155,7 @@ async fn publish(publisher: &mut Publisher, many: u64) -> Vec<Published> {
     let mut outcomes = Vec::new();
     let mut offered = 0;
     while offered < many || !publisher.is_done() {
-        while offered < many && publisher.has_room() {
+        while offered < many && publisher.has_capacity() {
             let number = publisher.offer(Request::Publish {
                 subject: Bytes::from_static(b"s"),
                 header: message_id_header(&offered.to_string()),
@@ -337,7 +337,7 @@ async fn a_publishers_buffer_is_limited_in_bytes() {
     for number in 0..32 {
         assert_eq!(publisher.offer(message(1)), Ok(number));
     }
-    assert!(!publisher.has_room());
+    assert!(!publisher.has_capacity());
     assert!(publisher.offer(message(1)).is_err(), "32 MiB wait already");
 }
 

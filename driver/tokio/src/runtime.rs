@@ -528,11 +528,11 @@ impl<S: Storage> Runtime<S> {
                     self.transport.perform_for_clients(command);
                 }
                 Command::Subscribe(subject) => {
-                    self.transport.listen(&subject);
+                    self.transport.subscribe(&subject);
                     self.interest.add(subject);
                 }
                 Command::Unsubscribe(subject) => {
-                    self.transport.listen_no_longer(&subject);
+                    self.transport.unsubscribe(&subject);
                     self.interest.remove(&subject);
                 }
                 Command::Report { report: Report::SettingsConflict(why), .. } => {

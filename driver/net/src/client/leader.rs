@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jetwake::ids::PeerId;
 use jetwake::wire::ApiError;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::{Access, Client, ClientError, NodeAddress};
 use crate::transport::ConnectionError;
@@ -49,26 +49,26 @@ impl Client {
     /// search includes their peers.
     ///
     /// # Errors
-    /// [`ClientError::NoLeader`] if that takes longer than `patience`. If every reachable node
+    /// [`ClientError::NoLeader`] if that takes longer than `timeout`. If every reachable node
     /// rejects the client or does not have the stream, the error of one of them: at once, or after
     /// three seconds if other nodes are unreachable.
     pub async fn connect_to_leader(
         nodes: &[NodeAddress],
         access: &Access,
         stream: &str,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Self, ClientError> {
-        find(nodes, access, stream, patience, false).await
+        find(nodes, access, stream, timeout, false).await
     }
 }
 
 /// Implements [`Client::connect_to_leader`]. If the stream is known to exist, unreachable nodes may
-/// be its replicas, and get the full `patience`.
+/// be its replicas, and get the full `timeout`.
 pub(super) async fn find(
     nodes: &[NodeAddress],
     access: &Access,
     stream: &str,
-    patience: Duration,
+    timeout: Duration,
     mut exists: bool,
 ) -> Result<Client, ClientError> {
     let started = Instant::now();
@@ -101,9 +101,9 @@ pub(super) async fn find(
             }
         }
     };
-    timeout(patience, search).await.unwrap_or_else(|_| {
+    tokio::time::timeout(timeout, search).await.unwrap_or_else(|_| {
         let last = last.unwrap_or_else(|| "no node answered".into());
-        Err(ClientError::NoLeader { stream: stream.to_owned(), patience, last })
+        Err(ClientError::NoLeader { stream: stream.to_owned(), timeout, last })
     })
 }
 

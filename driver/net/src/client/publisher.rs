@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::{Access, Client, ClientError, NodeAddress, leader, refusal};
 use crate::LOG;
 use crate::transport::body::Answered;
-use crate::transport::{NotTaken, published_bytes};
+use crate::transport::{SendError, published_bytes};
 
 /// Initial delay before resending a message that the leader cannot store yet. It doubles after each
 /// retry that completes no message.
@@ -43,7 +43,7 @@ pub struct PublisherSettings {
     /// Maximum unacknowledged messages. A node reads no more than 32 Ki messages ahead.
     pub window: usize,
     /// Timeout for finding a leader.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// Time without an answer, while messages are pending, after which the publisher looks for
     /// another leader.
     pub silence: Duration,
@@ -51,11 +51,7 @@ pub struct PublisherSettings {
 
 impl Default for PublisherSettings {
     fn default() -> Self {
-        Self {
-            window: 8 * 1024,
-            patience: Duration::from_secs(30),
-            silence: Duration::from_secs(5),
-        }
+        Self { window: 8 * 1024, timeout: Duration::from_secs(30), silence: Duration::from_secs(5) }
     }
 }
 
@@ -95,12 +91,12 @@ pub struct Published {
     /// The number that [`Publisher::offer`] returned for the message.
     pub number: u64,
     /// The acknowledgement, or the reason that the message was refused.
-    pub outcome: Result<Stored, ApiError>,
+    pub outcome: Result<PubAck, ApiError>,
 }
 
 /// The acknowledgement of a stored message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-pub struct Stored {
+pub struct PubAck {
     /// The message's stream sequence.
     #[serde(rename = "seq")]
     pub sequence: u64,
@@ -134,7 +130,7 @@ impl Publisher {
     }
 
     /// Whether another message fits into the window and into the 32 MiB limit on retained messages.
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         self.pending.len() < self.settings.window && self.bytes < MAX_PENDING_BYTES
     }
 
@@ -162,9 +158,9 @@ impl Publisher {
     /// leader is known, and otherwise by the next call of [`outcomes`](Self::outcomes).
     ///
     /// # Errors
-    /// Returns the message if [`has_room`](Self::has_room) is false.
+    /// Returns the message if [`has_capacity`](Self::has_capacity) is false.
     pub fn offer(&mut self, request: Request) -> Result<u64, Request> {
-        if !self.has_room() {
+        if !self.has_capacity() {
             return Err(request);
         }
         if self.is_done() {
@@ -223,7 +219,7 @@ impl Publisher {
 
     async fn find_leader(&mut self) -> Result<(), ClientError> {
         let Self { nodes, access, stream, settings, leaders, .. } = self;
-        let client = leader::find(nodes, access, stream, settings.patience, *leaders > 0).await?;
+        let client = leader::find(nodes, access, stream, settings.timeout, *leaders > 0).await?;
         tracing::debug!(target: LOG, stream = self.stream, leader = client.server(), "publishing");
         self.client = Some(client);
         self.silent_since = Instant::now();
@@ -252,7 +248,7 @@ impl Publisher {
                     // starts only now.
                     self.silent_since = Instant::now();
                 }
-                Err(ClientError::NotSent { why: NotTaken::TooLarge, .. }) => {
+                Err(ClientError::NotSent { why: SendError::TooLarge, .. }) => {
                     self.bytes -= published_bytes(&pending.request).unwrap_or(0);
                     *slot = None;
                     let outcome = Err(ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM);
@@ -303,7 +299,7 @@ impl Publisher {
     }
 }
 
-fn outcome(answer: &Answer) -> Result<Stored, ApiError> {
+fn outcome(answer: &Answer) -> Result<PubAck, ApiError> {
     let Answer::Json(json) = answer else {
         return Err(ApiError::new(500, 0, "the answer to a publish is not JSON"));
     };
@@ -312,7 +308,7 @@ fn outcome(answer: &Answer) -> Result<Stored, ApiError> {
     }
     match serde_json::from_slice(json) {
         // A refusal also has a sequence, which is zero.
-        Ok(stored @ Stored { sequence: 1.., .. }) => Ok(stored),
+        Ok(stored @ PubAck { sequence: 1.., .. }) => Ok(stored),
         _ => Err(refusal(json)
             .unwrap_or_else(|| ApiError::new(500, 0, "cannot parse the answer to a publish"))),
     }

@@ -17,7 +17,7 @@ use super::body::{Answered, Asked, decode_requests};
 use super::connection::{ConnectionError, FrameReader};
 use super::counters::{Counters, Drops};
 use super::frame::{FrameError, Kind};
-use super::outbox::{Lane, NotTaken, Outbox};
+use super::outbox::{Lane, Outbox, SendError};
 use super::requester::{ClientRequest, Requester, published_bytes};
 use super::rights::Rights;
 use super::{Bounds, Inbound};
@@ -190,7 +190,7 @@ impl Requester for ClientLink {
         if sent.is_err() {
             self.drops.answers.add(1);
         }
-        if sent == Err(NotTaken::TooLarge) {
+        if sent == Err(SendError::TooLarge) {
             let answer = &Answer::Json(Bytes::from_static(TOO_LARGE));
             // If even this exceeds the client's limit, the client gets no answer.
             let _ = self.outbox.push(Lane::Live, Kind::Answers, &Answered { id, answer });

@@ -40,7 +40,7 @@ pub enum ConnectionError {
     Closed,
     /// Nothing was received within this timeout.
     #[error("timed out: nothing received for {0:?}")]
-    Silent(std::time::Duration),
+    Timeout(std::time::Duration),
     /// A newer connection from the same peer replaced this one.
     #[error("replaced by a newer connection")]
     Replaced,

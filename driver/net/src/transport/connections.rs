@@ -22,7 +22,7 @@ use super::frame::Kind;
 use super::peer_link::PeerLink;
 use super::security::Security;
 use super::{
-    ClientRequest, Counters, Drops, Lane, LocalClients, NotTaken, PeerTransport, Requester,
+    ClientRequest, Counters, Drops, Lane, LocalClients, PeerTransport, Requester, SendError,
     TransportError, discovery, listener, nats, reload, routes, thread,
 };
 use crate::{Compiled, LOG};
@@ -331,14 +331,14 @@ impl Transport {
 
     /// Subscribes to a subject that is literal or has `*` as its last token. Only the NATS
     /// transport needs this: directly connected peers send regardless of subscriptions.
-    pub fn listen(&self, subject: &Subject) {
+    pub fn subscribe(&self, subject: &Subject) {
         if let Some(nats) = &self.nats {
             nats.set_subscribed(subject, true);
         }
     }
 
     /// Unsubscribes from a subject.
-    pub fn listen_no_longer(&self, subject: &Subject) {
+    pub fn unsubscribe(&self, subject: &Subject) {
         if let Some(nats) = &self.nats {
             nats.set_subscribed(subject, false);
         }
@@ -366,9 +366,9 @@ impl Transport {
         let counters = &self.shared.counters;
         match peer.outbox.push(lane, Kind::Messages, envelope) {
             Ok(()) => counters.messages_sent.add(1),
-            Err(NotTaken::Closed) => counters.messages_unconnected.add(1),
-            Err(NotTaken::Full) => counters.messages_over_bound.add(1),
-            Err(NotTaken::TooLarge) => {
+            Err(SendError::Closed) => counters.messages_unconnected.add(1),
+            Err(SendError::Full) => counters.messages_over_bound.add(1),
+            Err(SendError::TooLarge) => {
                 self.shared.drops.messages_unsendable.add(1);
                 let subject = envelope.subject.escape_ascii();
                 tracing::error!(target: LOG, peer = peer.name, %subject, "message dropped: exceeds the peer's size limit");

@@ -72,7 +72,7 @@ pub(super) async fn listen(listener: TcpListener, shared: Arc<Shared>) {
                         let handshake = timeout(shared.bounds.handshake, handshake(stream, &shared));
                         let done = tokio::select! {
                             done = handshake => {
-                                done.unwrap_or(Err(ConnectionError::Silent(shared.bounds.handshake)))
+                                done.unwrap_or(Err(ConnectionError::Timeout(shared.bounds.handshake)))
                             }
                             _ = displaced => Err(ConnectionError::Displaced),
                         };
@@ -306,7 +306,7 @@ async fn receive(
         }
         let length = timeout(silence, frames.read_more())
             .await
-            .unwrap_or(Err(ConnectionError::Silent(silence)))?;
+            .unwrap_or(Err(ConnectionError::Timeout(silence)))?;
         shared.counters.bytes_received.add(length as u64);
         // On a slow link, the peer's pings wait behind its data.
         if last_pong.elapsed() >= shared.bounds.ping * 2 {

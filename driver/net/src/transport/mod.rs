@@ -39,7 +39,7 @@ use thiserror::Error;
 pub(crate) use connection::{ConnectionError, FrameReader};
 use connections::{Bounds, Inbound, MAX_HANDSHAKES, Shared, Transport};
 use counters::{Counters, Drops};
-pub(crate) use outbox::{Lane, NotTaken, Outbox};
+pub(crate) use outbox::{Lane, Outbox, SendError};
 pub(crate) use peer_link::{Dialed, dial};
 use reload::Reloader;
 pub(crate) use requester::published_bytes;

@@ -22,7 +22,7 @@ const MAX_SPARE_BUFFERS: usize = 4;
 /// The reason that an outbox rejected an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
-pub enum NotTaken {
+pub enum SendError {
     /// There is no connection.
     #[error("there is no connection")]
     Closed,
@@ -107,21 +107,21 @@ impl Outbox {
     /// Queues an item. It joins the lane's open frame if that has the same kind.
     ///
     /// # Errors
-    /// [`NotTaken`]; the item is not queued.
+    /// [`SendError`]; the item is not queued.
     pub(crate) fn push<T: Serialize>(
         &self,
         lane: Lane,
         kind: Kind,
         item: &T,
-    ) -> Result<(), NotTaken> {
+    ) -> Result<(), SendError> {
         let mut state = self.state();
         if !state.open {
-            return Err(NotTaken::Closed);
+            return Err(SendError::Closed);
         }
         let State { lanes, max_item, spare, .. } = &mut *state;
         let queue = &mut lanes[lane as usize];
         if queue.waiting >= self.limit {
-            return Err(NotTaken::Full);
+            return Err(SendError::Full);
         }
         let was_empty = queue.waiting == 0;
         queue.push(kind, item, *max_item, spare)?;
@@ -218,7 +218,7 @@ impl Queue {
         item: &T,
         max_item: usize,
         spare: &mut Vec<BytesMut>,
-    ) -> Result<(), NotTaken> {
+    ) -> Result<(), SendError> {
         if self.frame.is_some_and(|(open, _)| open != kind) {
             self.close_frame();
         }
@@ -227,7 +227,7 @@ impl Queue {
         }
         let (Some(buffer), Some((_, start))) = (self.buffers.back_mut(), self.frame) else {
             // Unreachable: a frame was opened above.
-            return Err(NotTaken::Closed);
+            return Err(SendError::Closed);
         };
         let before = buffer.len();
         let fits = frame::append(buffer, kind, item).is_ok()
@@ -239,7 +239,7 @@ impl Queue {
                 self.frame = None;
                 self.waiting -= HEADER;
             }
-            return Err(NotTaken::TooLarge);
+            return Err(SendError::TooLarge);
         }
         self.waiting += buffer.len() - before;
         if buffer.len() - start - HEADER >= FRAME_FULL {
@@ -328,17 +328,17 @@ mod tests {
     #[test]
     fn the_bounds_hold() {
         let outbox = Outbox::new(100);
-        assert_eq!(outbox.push(Lane::Live, Kind::Messages, &1_u8), Err(NotTaken::Closed));
+        assert_eq!(outbox.push(Lane::Live, Kind::Messages, &1_u8), Err(SendError::Closed));
         outbox.open(50);
         let fifty = "x".repeat(49);
         assert_eq!(
             outbox.push(Lane::Live, Kind::Messages, &"x".repeat(50)),
-            Err(NotTaken::TooLarge)
+            Err(SendError::TooLarge)
         );
         assert_eq!(outbox.waiting(), 0, "an empty frame was left behind");
         assert_eq!(outbox.push(Lane::Live, Kind::Messages, &fifty), Ok(()));
         assert_eq!(outbox.push(Lane::Live, Kind::Messages, &fifty), Ok(()));
-        assert_eq!(outbox.push(Lane::Live, Kind::Messages, &1_u8), Err(NotTaken::Full));
+        assert_eq!(outbox.push(Lane::Live, Kind::Messages, &1_u8), Err(SendError::Full));
         assert_eq!(frames(&outbox).len(), 1);
         assert_eq!(outbox.push(Lane::Live, Kind::Messages, &1_u8), Ok(()));
         outbox.close();
@@ -351,7 +351,7 @@ mod tests {
         outbox.open(1 << 20);
         let bulk = "x".repeat(2000);
         assert_eq!(outbox.push(Lane::Bulk, Kind::Messages, &bulk), Ok(()));
-        assert_eq!(outbox.push(Lane::Bulk, Kind::Messages, &bulk), Err(NotTaken::Full));
+        assert_eq!(outbox.push(Lane::Bulk, Kind::Messages, &bulk), Err(SendError::Full));
         assert_eq!(outbox.push(Lane::Live, Kind::Messages, &1_u8), Ok(()));
         let bodies: Vec<_> = frames(&outbox).iter().map(|frame| frame.body.len()).collect();
         assert_eq!(bodies, [1, 2002]);

@@ -149,7 +149,7 @@ impl PeerLink {
             if was_down {
                 shared.refusing.send_if_modified(|peers| peers.insert(self.id));
             }
-            match attempt.unwrap_or(Err(ConnectionError::Silent(bounds.handshake))) {
+            match attempt.unwrap_or(Err(ConnectionError::Timeout(bounds.handshake))) {
                 Ok((dialed, proof)) => {
                     tracing::info!(target: LOG, peer = self.name, address = self.address, "connected");
                     (failures, pause) = (0, bounds.reconnect_min);
@@ -240,7 +240,7 @@ impl PeerLink {
                 Ok(Ok(frame)) => return FrameError::Unexpected { found: frame.kind }.into(),
                 Ok(Err(error)) => return error,
                 Err(_) if missed == MISSED_PINGS => {
-                    return ConnectionError::Silent(ping * MISSED_PINGS);
+                    return ConnectionError::Timeout(ping * MISSED_PINGS);
                 }
                 Err(_) => {
                     missed += 1;

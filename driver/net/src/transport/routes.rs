@@ -194,7 +194,7 @@ async fn run_one<F: Future<Output = ()>>(
     serve: &impl Fn(Route) -> F,
 ) -> bool {
     let (reloads, limit) = (Reloads::from_now(shared), shared.bounds.handshake);
-    match timeout(limit, handshake).await.unwrap_or(Err(ConnectionError::Silent(limit))) {
+    match timeout(limit, handshake).await.unwrap_or(Err(ConnectionError::Timeout(limit))) {
         Ok((route, proof)) => {
             let open = OpenRoute::new(Arc::clone(shared), PeerId::from_name(&route.name));
             tokio::select! {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::client::ClientError;
 use crate::client::publisher::{
-    Published, Publisher, PublisherSettings, Stored, message_id_header,
+    PubAck, Published, Publisher, PublisherSettings, message_id_header,
 };
 use crate::clock::Clock;
 use crate::decode::{BOM, Line, LineReader, shorten};
@@ -86,7 +86,7 @@ pub(super) fn run(arguments: PublishArguments) -> Result<(), Failure> {
             next: 0,
         },
     };
-    let settings = PublisherSettings { patience, ..PublisherSettings::default() };
+    let settings = PublisherSettings { timeout: patience, ..PublisherSettings::default() };
     let mut publishing = Publishing {
         publisher: Publisher::new(nodes, access, &stream, settings),
         stream,
@@ -171,7 +171,7 @@ impl Publishing {
                         break;
                     }
                 };
-                while !self.publisher.has_room() {
+                while !self.publisher.has_capacity() {
                     self.outcomes().await?;
                 }
                 self.offer(number, request);
@@ -321,9 +321,9 @@ struct Summary {
 }
 
 impl Summary {
-    fn add(&mut self, number: u64, outcome: Result<Stored, ApiError>) {
+    fn add(&mut self, number: u64, outcome: Result<PubAck, ApiError>) {
         match outcome {
-            Ok(Stored { sequence, duplicate }) => {
+            Ok(PubAck { sequence, duplicate }) => {
                 let (first, last) = self.sequences.unwrap_or((sequence, sequence));
                 self.sequences = Some((first.min(sequence), last.max(sequence)));
                 self.stored += 1;

@@ -134,7 +134,7 @@ impl Publishing<'_> {
     fn offer(&mut self, now: Time, flight: &mut InFlight) -> Result<(), DemoError> {
         let mut ledger = self.ledger.borrow_mut();
         let allowed = self.gate.allowed(now);
-        while self.publisher.has_room()
+        while self.publisher.has_capacity()
             && flight.bytes < WINDOW_BYTES
             && ledger.sent_count() < allowed
         {

@@ -43,7 +43,7 @@ pub(super) async fn call(
         let (shared, address) = (Arc::clone(shared), address.to_owned());
         calls.spawn(async move {
             let result = timeout(limit, call_one(&shared, &address, socket)).await;
-            match result.unwrap_or(Err(ConnectionError::Silent(limit))) {
+            match result.unwrap_or(Err(ConnectionError::Timeout(limit))) {
                 Err(why) if is_misunderstanding(&why) && is_nats_server(socket).await => {
                     (socket, Err(ConnectionError::Identity(FOUND_NATS_SERVER.into())))
                 }
@@ -91,7 +91,7 @@ async fn call_one(
     socket: SocketAddr,
 ) -> Result<Result<Card, String>, ConnectionError> {
     let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(socket)).await;
-    let stream = stream.map_err(|_| ConnectionError::Silent(CONNECT_TIMEOUT))??;
+    let stream = stream.map_err(|_| ConnectionError::Timeout(CONNECT_TIMEOUT))??;
     stream.set_nodelay(true)?;
     let secured = shared.secure(stream, None, address).await?;
     let own = Hello { name: CALLER.into(), role: Role::Client, largest: 0, ..shared.greeting() };
