@@ -2,6 +2,7 @@
 
 mod encryption;
 mod faults;
+mod format_3;
 mod full_start;
 mod groups;
 mod log;
