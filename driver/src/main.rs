@@ -1,5 +1,5 @@
 //! The `jetwake` program.
 
 fn main() -> std::process::ExitCode {
-    jetwake_tools::cli::main()
+    jetwake_tools::internals::main()
 }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use jetwake_serve::internals::read_text;
 use jetwake_serve::{Config, ServeError};
 
 /// Checks that each fault names a line of the file and has no control character, and that nothing changes.
@@ -13,7 +14,7 @@ pub fn read(input: &[u8]) {
     }
     let before = Config::in_memory();
     let mut config = before.clone();
-    if let Err(error) = config.read_text(Path::new("nats.conf"), &text) {
+    if let Err(error) = read_text(&mut config, Path::new("nats.conf"), &text) {
         let lines = 1..=1 + text.matches(['\n', '\r']).count();
         let faults = match &error {
             ServeError::Several(faults) => faults,

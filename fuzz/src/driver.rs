@@ -14,10 +14,11 @@ use jetwake_net::transport::PeerTransport;
 use jetwake_net::transport::nats::NatsAccess;
 use jetwake_net::transport::tls::TlsFiles;
 use jetwake_tokio::embed::{Builder, Network};
-use jetwake_tokio::settings::{RawSettings, ServerConfig, Settings};
-use jetwake_tools::decode::{self, DecodeArguments, KINDS};
-use jetwake_tools::replay::{self, ReplayOptions};
-use serde_json::{Value, json};
+use jetwake_tokio::internals::{needing_restart, transport_settings};
+use jetwake_tokio::settings::ServerConfig;
+use jetwake_tools::internals::decode::{self, DecodeArguments, KINDS};
+use jetwake_tools::internals::replay::{self, ReplayOptions};
+use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_rustls::rustls::pki_types::UnixTime;
@@ -31,11 +32,8 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
     runtime.expect("a runtime").block_on(future)
 }
 
-fn lone_server() -> Settings {
-    let raw =
-        json!({"name": "n1", "listen": "127.0.0.1:0", "dir": "unused", "insecure_plaintext": true});
-    let raw: RawSettings = serde_json::from_value(raw).expect("known keys");
-    raw.without_streams().expect("valid settings")
+fn lone_server() -> ServerConfig {
+    ServerConfig::new("n1", "127.0.0.1:0", "unused")
 }
 
 fn assert_printable(text: &str) {
@@ -55,7 +53,7 @@ pub fn settings(input: &[u8]) {
     match ServerConfig::read(file.path()) {
         Ok(config) => {
             let again = ServerConfig::read(file.path()).expect("it was accepted before");
-            assert_eq!(config.needing_restart(&again), [""; 0]);
+            assert_eq!(needing_restart(&config, &again), [""; 0]);
         }
         Err(error) => assert_printable(&error.to_string()),
     }
@@ -84,7 +82,7 @@ pub fn nats_server(input: &[u8]) {
     block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let servers = vec![listener.local_addr().expect("it is bound").to_string()];
-        let mut settings = lone_server().transport(Security::Plaintext, 1);
+        let mut settings = transport_settings(&lone_server(), Security::Plaintext, 1);
         settings.way = PeerTransport::Nats(NatsAccess { servers, ..Default::default() }.into());
         let server = async {
             let (mut socket, _) = listener.accept().await.expect("a connection");

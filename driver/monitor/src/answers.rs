@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, oneshot, watch};
 
-use crate::{Probe, Purpose};
+use crate::probe::{Probe, Purpose};
 
 /// The bytes from which an answer's beginning and end are worth a probe of their own.
 const LARGE: u64 = 256 << 10;

@@ -14,10 +14,12 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::inspector::PROBE_TIMEOUT;
+use super::inspector::{Inspector, PROBE_TIMEOUT};
+use super::latency::Fsyncs;
 use super::metrics::Scrape;
+use super::monitor::Handshake;
+use super::probe::Purpose;
 use super::status::{PAGE, Surveyor};
-use super::{Fsyncs, Handshake, Inspector, Purpose};
 use crate::LOG;
 
 /// The range of the maximum number of open connections. One more closes the oldest, so that idle
@@ -266,8 +268,9 @@ mod tests {
     use jetwake::node::Node;
     use tokio::sync::mpsc;
 
-    use super::super::{About, Probe, Sample};
     use super::*;
+    use crate::inspector::About;
+    use crate::probe::{Probe, Sample};
 
     /// Starts a server. The test plays the event loop through the receiver.
     async fn start() -> (std::net::SocketAddr, mpsc::Receiver<Probe>) {

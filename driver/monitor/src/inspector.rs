@@ -20,10 +20,12 @@ use tokio::time::{Instant, sleep, timeout};
 use super::answers::{Answers, Reservation};
 use super::jetstream::{JetStreamSample, is_set, shows_accounts, text};
 use super::pace::Pace;
+use super::probe::{Infos, Probe, Purpose, Sample};
 use super::process::Process;
 use super::raftz::raftz;
+use super::status::Peers;
+use super::status::accounts::AccountLimits;
 use super::system::now;
-use super::{AccountLimits, Infos, Peers, Probe, Purpose, Sample};
 
 /// The part of a node that a page needs.
 #[derive(Clone, Copy, PartialEq, Eq)]

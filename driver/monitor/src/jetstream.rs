@@ -14,9 +14,8 @@ use jetwake::status::{Health, ReplicaTotals, Status};
 use jetwake::wire::{API_LEVEL, GoTime};
 use serde_json::{Value, json};
 
-use super::inspector::failure;
-use super::probe::STEP;
-use super::{About, Sample};
+use super::inspector::{About, failure};
+use super::probe::{STEP, Sample};
 
 /// The name of the global account.
 const GLOBAL: &str = "$G";

@@ -11,7 +11,8 @@ use jetwake_disk::internals::Usage;
 use jetwake_net::internals::Counters;
 use serde_json::Value;
 
-use super::{Latencies, Sample};
+use super::latency::Latencies;
+use super::probe::Sample;
 
 /// The values of one scrape.
 #[derive(Debug)]

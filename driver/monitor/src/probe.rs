@@ -13,7 +13,7 @@ use jetwake_net::internals::{Counters, Drops, Transport};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::Commits;
+use crate::commits::Commits;
 use crate::jetstream::JetStreamSample;
 use crate::latency::Latencies;
 use crate::status::report::Placed;

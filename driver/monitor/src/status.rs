@@ -19,9 +19,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::overview::{Overview, Survey};
 use self::report::{Placed, Report};
-use crate::inspector::Extent;
-use crate::inspector::off_thread;
-use crate::{Infos, Inspector, Purpose};
+use crate::inspector::{Extent, Inspector, off_thread};
+use crate::probe::{Infos, Purpose};
 
 pub(crate) const PAGE: &str = include_str!("status/page.html");
 

@@ -10,8 +10,7 @@ use jetwake_net::transport::TransportError;
 use jetwake_net::transport::nats::NatsAccess;
 use serde_json::{Value, json};
 
-use super::inspector::failure;
-use super::{About, Inspector};
+use super::inspector::{About, Inspector, failure};
 
 /// The version of nats-server whose responses these are. The tools enable features by it.
 const VERSION: &str = "2.15.4";

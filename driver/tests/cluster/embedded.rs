@@ -14,9 +14,10 @@ use jetwake_tokio::embed::{
     Builder, ConsumerHandle, GroupHandle, HandleError, JetStreamHandle, MachineHandle,
 };
 use jetwake_tokio::server::Server;
-use jetwake_tokio::settings::{JetStream, RawSettings, ServerConfig, Settings};
+use jetwake_tokio::settings::{JetStream, RawSettings, ServerConfig};
 use tokio::task::JoinHandle;
 
+use crate::settings::write;
 use crate::support::{
     PATIENCE, PROGRAM, Ports, Process, assert_contains, eventually, tempdir, wait_for,
 };
@@ -51,22 +52,22 @@ impl StateMachine for Tape {
     }
 }
 
-pub(crate) fn raw(
+/// The settings of server `number` among so many `servers`, with `more` keys of a settings file.
+pub(crate) fn settings(
     dir: &Path,
     ports: &Ports,
     number: usize,
     servers: usize,
     more: &str,
-) -> RawSettings {
-    let address = |n| ports.address(n);
-    RawSettings {
-        name: Some(format!("n{number}")),
-        listen: Some(address(number)),
-        dir: Some(dir.join(format!("n{number}"))),
-        peers: (0..servers).map(|n| (format!("n{n}"), address(n))).collect(),
-        insecure_plaintext: true,
-        ..toml::from_str(more).unwrap()
-    }
+) -> ServerConfig {
+    let peers: String =
+        (0..servers).map(|n| format!("peers.n{n} = '{}'\n", ports.address(n))).collect();
+    let (_folder, file) = write(&format!(
+        "name = 'n{number}'\nlisten = '{}'\ndir = '{}'\ninsecure_plaintext = true\n{peers}{more}",
+        ports.address(number),
+        dir.join(format!("n{number}")).display(),
+    ));
+    ServerConfig::read(&file).unwrap()
 }
 
 fn run(server: Server) -> JoinHandle<()> {
@@ -91,8 +92,7 @@ async fn a_state_machine_returns_results_and_a_new_member_gets_a_snapshot_in_par
     let limits = "[limits]\nlog_before_snapshot = \"256KiB\"\nsnapshot_part = \"64KiB\"";
     let (mut tapes, mut tasks) = (Vec::<MachineHandle<Tape>>::new(), Vec::new());
     for number in 0..4 {
-        let settings = raw(dir.path(), &ports, number, 4, limits).without_streams().unwrap();
-        let mut builder = Builder::new(settings);
+        let mut builder = Builder::new(settings(dir.path(), &ports, number, 4, limits));
         let tape = builder.machine_with_members("tape", ["n0", "n1", "n2"], Tape::default());
         tapes.push(tape.unwrap());
         let twice = builder.machine("tape", Tape::default()).err().unwrap().to_string();
@@ -141,8 +141,8 @@ async fn a_state_machine_returns_results_and_a_new_member_gets_a_snapshot_in_par
 async fn a_stream_is_published_to_and_read_in_the_same_process() {
     let (dir, ports) = (tempdir(), Ports::claim());
     let stream = "[[stream]]\nname = \"S\"\nsubjects = [\"s.*\"]";
-    let settings = Settings::try_from(raw(dir.path(), &ports, 0, 1, stream)).unwrap();
-    let server = Server::start(&settings, None).await.unwrap();
+    let config = settings(dir.path(), &ports, 0, 1, stream);
+    let server = Server::start_with(&config, None).await.unwrap();
     let (streams, unknown) = ([server.stream("S")], server.stream("T"));
     let _task = run(server);
     let stream = &streams[leader(&streams).await];
@@ -176,8 +176,7 @@ async fn three_with_jetstream(
     let timers = "[timers]\nelection_min = \"1s\"\nelection_max = \"2s\"\nheartbeat = \"100ms\"";
     let (mut metas, mut tasks) = (Vec::new(), Vec::new());
     for number in 0..3 {
-        let settings = raw(dir, ports, number, 3, timers).without_streams().unwrap();
-        let mut config = ServerConfig::from(settings);
+        let mut config = settings(dir, ports, number, 3, timers);
         config.jetstream = Some(JetStream::default());
         let server = Server::start_with(&config, None).await.unwrap();
         metas.push(server.jetstream());
@@ -318,7 +317,7 @@ fn the_key_value_example_survives_kills() {
 
 /// Starts one server with the meta group and the state machine `tape`.
 async fn alone(dir: &Path, ports: &Ports) -> (MachineHandle<Tape>, JetStreamHandle) {
-    let mut config = ServerConfig::from(raw(dir, ports, 0, 1, "").without_streams().unwrap());
+    let mut config = settings(dir, ports, 0, 1, "");
     config.jetstream = Some(JetStream::default());
     let mut builder = Builder::new(config);
     let tape = builder.machine("tape", Tape::default()).unwrap();
@@ -373,7 +372,7 @@ async fn a_panic_in_a_read_reaches_only_its_caller() {
 #[test]
 fn the_initial_members_of_a_state_machine_must_be_known_servers() {
     let (dir, ports) = (tempdir(), Ports::claim());
-    let mut builder = Builder::new(raw(dir.path(), &ports, 0, 2, "").without_streams().unwrap());
+    let mut builder = Builder::new(settings(dir.path(), &ports, 0, 2, ""));
     for (members, why) in [(&[][..], "found no members"), (&["n0", "n7"], "\"n7\" is not among")] {
         let added = builder.machine_with_members("tape", members.iter().copied(), Tape::default());
         assert_contains(added.err().expect("it is refused"), why);
@@ -388,5 +387,54 @@ fn a_settings_file_of_an_application_needs_no_stream() {
     std::fs::write(&file, format!("{text}insecure_plaintext = true")).unwrap();
     let config = ServerConfig::read(&file).unwrap();
     assert_eq!(config.http.as_deref(), Some("127.0.0.1:0"));
-    assert_eq!(config.settings.dir, dir.path().join("data"));
+    assert_eq!(config.dir, dir.path().join("data"));
+}
+
+#[tokio::test]
+async fn settings_from_code_are_checked_before_the_disk_is_touched() {
+    let dir = tempdir();
+    let mut config = ServerConfig::new("n1", "127.0.0.1:0", dir.path().join("data"));
+    let refusal = async |config: &ServerConfig| {
+        Server::start_with(config, None).await.err().expect("it is refused")
+    };
+    assert_contains(refusal(&config).await, "tls: missing");
+    assert_contains(Builder::new(config.clone()).start().await.err().unwrap(), "tls: missing");
+    config.insecure_plaintext = true;
+    config.timers.heartbeat = config.timers.election_min;
+    assert_contains(refusal(&config).await, "timers: found heartbeat");
+    assert!(!config.dir.exists());
+}
+
+#[tokio::test]
+async fn a_server_in_its_own_list_of_peers_is_one_member() {
+    let (dir, ports) = (tempdir(), Ports::claim());
+    let mut config = ServerConfig::new("n1", ports.address(0), dir.path());
+    config.insecure_plaintext = true;
+    config.peers.insert("n1".into(), ports.address(0));
+    let mut builder = Builder::new(config);
+    let tape = builder.machine("tape", Tape::default()).unwrap();
+    let _task = run(builder.start().await.unwrap());
+    assert_eq!(tape.propose("abc").await, Ok(3));
+    assert_eq!(tape.members().await.unwrap(), ["n1"]);
+}
+
+#[test]
+fn a_struct_literal_gives_the_required_settings() {
+    let raw = RawSettings {
+        name: Some("n1".into()),
+        listen: Some("127.0.0.1:1".into()),
+        dir: Some("data".into()),
+        peers: [("n1".into(), "127.0.0.1:1".into()), ("n2".into(), "127.0.0.1:2".into())].into(),
+        insecure_plaintext: true,
+        ..RawSettings::default()
+    };
+    let config = raw.clone().without_streams().unwrap();
+    assert_eq!(
+        (&*config.name, &*config.listen, &*config.dir),
+        ("n1", "127.0.0.1:1", Path::new("data"))
+    );
+    assert_eq!(Vec::from_iter(config.peers.keys()), ["n2"]);
+    let refusal = |raw: RawSettings| raw.without_streams().unwrap_err();
+    assert_contains(refusal(RawSettings { dir: None, ..raw.clone() }), "dir: missing");
+    assert_contains(refusal(RawSettings { insecure_plaintext: false, ..raw }), "tls: missing");
 }

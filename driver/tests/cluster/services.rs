@@ -14,11 +14,10 @@ use jetwake_tokio::embed::{
     Builder, GroupHandle, GroupPlacement, GroupStatus, Groups, HandleError, Network, Replica,
 };
 use jetwake_tokio::runtime::Storage;
-use jetwake_tokio::settings::ServerConfig;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
-use crate::embedded::{Tape, leader, raw};
+use crate::embedded::{Tape, leader, settings};
 use crate::support::{
     PATIENCE, Ports, Run, assert_contains, ensure, env_number, eventually, http_get, jetwake,
     tempdir,
@@ -44,8 +43,7 @@ impl Servers {
     }
 
     fn builder(&self, number: usize) -> Builder {
-        let raw = raw(self.dir.path(), &self.ports, number, self.listed, self.settings);
-        Builder::new(raw.without_streams().unwrap())
+        Builder::new(settings(self.dir.path(), &self.ports, number, self.listed, self.settings))
     }
 
     async fn start<H>(&mut self, number: usize, add: impl FnOnce(&mut Builder) -> H) -> H {
@@ -665,8 +663,8 @@ async fn the_handles_work_on_an_applications_own_transport_and_storage() {
 async fn an_embedded_server_has_monitoring_and_a_trace_on_either_storage() {
     for has_own_storage in [true, false] {
         let (ports, dir) = (Ports::claim(), tempdir());
-        let settings = raw(dir.path(), &ports, 0, 1, TIMERS).without_streams().unwrap();
-        let (mut config, trace) = (ServerConfig::from(settings), dir.path().join("trace"));
+        let mut config = settings(dir.path(), &ports, 0, 1, TIMERS);
+        let trace = dir.path().join("trace");
         config.http = Some(ports.address(1));
         let mut builder = Builder::new(config);
         let tape = builder.trace(&trace).machine("tape", Tape::default()).unwrap();

@@ -1,5 +1,7 @@
 //! Settings files: what they mean, and their documentation.
 
+mod checks;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
@@ -10,7 +12,7 @@ use jetwake::limits::{Limits, Timers};
 use jetwake::wire::StreamConfig;
 use jetwake_net::internals::client::Client;
 use jetwake_tokio::server::Server;
-use jetwake_tokio::settings::{ServerConfig, Settings};
+use jetwake_tokio::settings::ServerConfig;
 use serde_json::{Value, json};
 
 use crate::support::{assert_contains, connect_to_node, ensure, eventually, tempdir};
@@ -33,12 +35,12 @@ pub(crate) fn write(text: &str) -> (tempfile::TempDir, std::path::PathBuf) {
     (dir, path)
 }
 
-fn read(text: &str) -> Result<Settings, String> {
+fn read(text: &str) -> Result<ServerConfig, String> {
     let (_dir, path) = write(text);
-    ServerConfig::read(&path).map(|config| config.settings).map_err(|error| error.to_string())
+    ServerConfig::read(&path).map_err(|error| error.to_string())
 }
 
-fn first_stream(settings: &Settings) -> StreamConfig {
+fn first_stream(settings: &ServerConfig) -> StreamConfig {
     let GroupKind::Stream(config) = &settings.groups[0].kind else { panic!("not a stream") };
     config.clone()
 }
@@ -164,7 +166,7 @@ fn a_file_of_the_first_release_yields_the_same_stream() {
             num_replicas: 7,
             ..StreamConfig::new("S", [">".into()])
         };
-        assert_eq!(first_stream(&ServerConfig::read(&path).expect("valid").settings), expected);
+        assert_eq!(first_stream(&ServerConfig::read(&path).expect("valid")), expected);
     }
 }
 
@@ -185,7 +187,7 @@ fn a_json_file_is_a_stream() {
         ServerConfig::read(&path).map_err(|error| error.to_string())
     };
     let info = load(&format!("\u{feff} {{\"config\": {JSON}, \"state\": {{}}}}")).expect("valid");
-    assert_eq!(first_stream(&info.settings), expected);
+    assert_eq!(first_stream(&info), expected);
     for (old, new, expected) in [
         ("\"limits\"", "\"workqueue\"", "retention: found \"workqueue\", which is not supported"),
         ("false", "true", "option_of_a_newer_server: unknown or unsupported"),
@@ -360,19 +362,14 @@ fn the_manual_has_every_key() {
         let list = list.split(" in ").next().unwrap_or(list);
         list.split(", ").map(|key| key.trim_matches('`').to_owned()).collect()
     };
-    // The keys that the error does not list are checked one by one.
     #[cfg(feature = "nats")]
-    {
-        let keys: BTreeSet<_> = documented("Server").map(str::to_owned).collect();
-        let mut known = listed("");
-        known.extend(["encryption", "http", "jetstream", "nats_system"].map(str::to_owned));
-        assert!(known.is_subset(&keys), "the manual lacks {:?}", &known - &keys);
-        for key in keys {
-            let error = read(&format!("{key} = 0.5")).expect_err(&key);
-            assert!(!error.contains("unknown field"), "{error}");
-        }
+    for key in documented("Server") {
+        let error = read(&format!("{key} = 0.5")).expect_err(key);
+        assert!(!error.contains("unknown field"), "{error}");
     }
     let sections = [
+        #[cfg(feature = "nats")]
+        ("Server", listed("")),
         ("JetStream", listed("[jetstream]")),
         #[cfg(feature = "nats")]
         ("NATS", listed("[nats]")),
@@ -391,8 +388,9 @@ fn the_manual_has_every_key() {
 fn the_manual_has_the_right_defaults_and_units() {
     let defaults = read(&format!("{SERVER}{STREAM}")).expect("valid");
     let same = |text: &str| {
-        let Settings { cluster, way, groups, limits, timers, .. } = read(text).expect(text);
-        assert!(cluster == defaults.cluster && way == defaults.way, "{text}");
+        let ServerConfig { cluster, transport, groups, limits, timers, .. } =
+            read(text).expect(text);
+        assert!(cluster == defaults.cluster && transport == defaults.transport, "{text}");
         assert!(groups == defaults.groups, "{text}");
         assert!(limits == defaults.limits && timers == defaults.timers, "{text}");
     };

@@ -28,7 +28,7 @@ async fn is_admitted(bed: &Bed, login: &str) {
     let nodes = Nodes::stopped(bed, login, "").run_all();
     let access = format!("servers = {:?}\n{login}", bed.urls());
     let access: NatsAccess = toml::from_str(&access).expect("valid settings");
-    let client = jetwake_tools::nats_client::connect(&access, "test", |_| {})
+    let client = jetwake_tools::internals::nats_client::connect(&access, "test", |_| {})
         .await
         .expect("the server admits it");
     nodes.leader(&client, "ORDERS").await;

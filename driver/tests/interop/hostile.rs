@@ -11,7 +11,7 @@ use futures_util::StreamExt;
 use jetwake::ids::PeerId;
 use jetwake::internals::Random;
 use jetwake::wire::AppendEntry;
-use jetwake_tools::tap::{Show, TapOptions};
+use jetwake_tools::internals::tap::{Show, TapOptions};
 use serde_json::Value;
 
 use super::bed::{Bed, Plan, Release};

@@ -16,7 +16,7 @@ use jetwake::node::Node;
 use jetwake::status::Status;
 use jetwake::subject::{Kind, Subject};
 use jetwake::wire::VoteResponse;
-use jetwake_tokio::clock::Clock;
+use jetwake_tokio::internals::Clock;
 use tokio::task::JoinHandle;
 
 use super::bed::{ELECTION_MAX, ELECTION_MIN, HEARTBEAT, name};

@@ -12,7 +12,7 @@ use jetwake::limits::Limits;
 use jetwake::replica::{Config, Input, MemoryStorage, Output, Replica};
 use jetwake::subject::Subject;
 use jetwake::wire::StreamMessage;
-use jetwake_tokio::clock::Clock;
+use jetwake_tokio::internals::Clock;
 
 use super::bed::{Bed, ELECTION_MAX, HEARTBEAT, Plan, Release, name, orders, store};
 use crate::support::{ensure, eventually};

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use highway::{HighwayHash, HighwayHasher, Key};
 use jetwake::command::Message;
 use jetwake::ids::Sequence;
-use jetwake_tools::shadow::{self, ShadowError, ShadowEvent, ShadowOptions, Summary};
+use jetwake_tools::internals::shadow::{self, ShadowError, ShadowEvent, ShadowOptions, Summary};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use tokio::sync::oneshot;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use jetwake::ids::{Index, PeerId, Term};
 use jetwake::wire::VoteRequest;
 use jetwake_tokio::transport::nats::NatsAccess;
-use jetwake_tools::tap::{self, Show, TapError, TapOptions};
+use jetwake_tools::internals::tap::{self, Show, TapError, TapOptions};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 use tokio::sync::oneshot;

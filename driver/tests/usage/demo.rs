@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use jetwake_tokio::clock::Clock;
-use jetwake_tools::demo::{Options, Source, run};
+use jetwake_tokio::internals::Clock;
+use jetwake_tools::internals::demo::{Options, Source, run};
 use rustix::process::Signal;
 use serde_json::Value;
 

@@ -11,7 +11,7 @@ use std::path::Path;
 use jetwake_tokio::embed::{Builder, HandleError, MachineHandle};
 use jetwake_tokio::jetwake::ids::Index;
 use jetwake_tokio::jetwake::machine::{RestoreError, StateMachine};
-use jetwake_tokio::settings::RawSettings;
+use jetwake_tokio::settings::ServerConfig;
 
 #[derive(Default)]
 struct Store(BTreeMap<String, String>);
@@ -56,15 +56,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
     };
     let name = format!("n{number}");
     let peers: BTreeMap<_, _> = (1..).map(|n| format!("n{n}")).zip(addresses.to_vec()).collect();
-    let settings = RawSettings {
-        listen: peers.get(&name).cloned(),
-        dir: Some(Path::new(dir).join(&name)),
-        name: Some(name),
-        peers,
-        insecure_plaintext: true,
-        ..RawSettings::default()
-    };
-    let mut builder = Builder::new(settings.without_streams()?);
+    let listen = peers.get(&name).ok_or("NUMBER must be the position of an ADDRESS, from 1")?;
+    let mut config = ServerConfig::new(&name, listen, Path::new(dir).join(&name));
+    config.peers = peers;
+    config.insecure_plaintext = true;
+    let mut builder = Builder::new(config);
     let store = builder.machine("kv", Store::default())?;
     let server = builder.start().await?;
 

@@ -5,7 +5,7 @@
 //! use jetwake_tokio::embed::Builder;
 //! use jetwake_tokio::jetwake::ids::Index;
 //! use jetwake_tokio::jetwake::machine::{RestoreError, StateMachine};
-//! use jetwake_tokio::settings::RawSettings;
+//! use jetwake_tokio::settings::ServerConfig;
 //!
 //! struct Total(u64);
 //!
@@ -28,14 +28,9 @@
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let dir = tempfile::tempdir()?;
-//! let settings = RawSettings {
-//!     name: Some("n1".into()),
-//!     listen: Some("127.0.0.1:0".into()),
-//!     dir: Some(dir.path().into()),
-//!     insecure_plaintext: true,
-//!     ..RawSettings::default()
-//! };
-//! let mut builder = Builder::new(settings.without_streams()?);
+//! let mut config = ServerConfig::new("n1", "127.0.0.1:0", dir.path());
+//! config.insecure_plaintext = true;
+//! let mut builder = Builder::new(config);
 //! let total = builder.machine("total", Total(0))?;
 //! let server = builder.start().await?;
 //! tokio::spawn(server.run(std::future::pending()));

@@ -22,15 +22,15 @@
 //! |---|---|
 //! | [`embed`] | replicates your own state machine; publishes to and reads streams in the same process |
 //! | [`server`] | assembles a node from its [`settings`] |
-//! | [`runtime`] | the event loop, for an assembly of your own |
-//! | [`disk`], [`transport`], [`clock`] | the parts that the event loop drives |
+//! | [`runtime`] | the interface of your own storage, and the errors of the event loop |
+//! | [`disk`], [`transport`] | the parts that the event loop drives, with their settings and errors |
 
-pub mod clock;
+mod clock;
 pub mod embed;
 #[doc(hidden)]
-pub mod memory_budget;
-#[doc(hidden)]
-pub mod open_files;
+pub mod internals;
+mod memory_budget;
+mod open_files;
 pub mod runtime;
 pub mod server;
 pub mod settings;
@@ -38,10 +38,8 @@ mod trace_file;
 
 pub use jetwake;
 pub use jetwake_disk as disk;
-#[doc(hidden)]
-pub use jetwake_monitor as monitor;
-use jetwake_net::internals::{client, randomness, text};
 pub use jetwake_net::transport;
+use jetwake_net::internals::{client, randomness, text};
 
 /// The `tracing` target of this crate, under the name that log filters already use.
 const LOG: &str = "jetwake_driver::runtime";

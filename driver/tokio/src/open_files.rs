@@ -18,7 +18,6 @@ pub fn raise_limit() -> usize {
 
 /// The descriptors that are kept for the disk and the rest of the process, if this many are `allowed`.
 /// The disk's open segments take at most half of them.
-#[doc(hidden)]
 pub fn reserved(allowed: usize) -> usize {
     (allowed / 8).clamp(160, 1024)
 }

@@ -6,6 +6,7 @@
 //! responses to one client, and its writes share an fsync. A turn waits only for its shards. Network and disk
 //! I/O happen between turns or on other threads.
 
+pub(crate) mod backend;
 mod log;
 pub(crate) mod lone_commits;
 mod monitoring;
@@ -33,10 +34,12 @@ use jetwake::options::{ClientOptions, DiskFeatures, Options};
 use jetwake::subject::Subject;
 use jetwake::time::Time;
 use jetwake::wire::StorageType;
+use jetwake_monitor::internals::Monitor;
 use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use self::backend::Backend;
 use self::lone_commits::{Committer, Traffic};
 use self::requests::{OpenRequests, Publish};
 use self::throttle::LogThrottle;
@@ -44,7 +47,6 @@ use crate::LOG;
 use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::embed::Hub;
-use crate::monitor::Monitor;
 use crate::text::printable;
 use crate::trace_file::TraceFile;
 use jetwake::ledger::Holdings;
@@ -108,12 +110,6 @@ pub trait Storage {
     /// submit its batch here.
     fn turn_ends(&mut self) {}
 
-    /// Takes this turn's commands, if the event loop would complete them sooner on its own thread.
-    #[doc(hidden)]
-    fn take_lone_commit(&mut self, _has_requests: bool) -> Option<LoneCommit> {
-        None
-    }
-
     /// Whether the storage has failed and will complete no more commands. If so, the loop ends with
     /// [`RuntimeError::Disk`].
     fn has_ended(&self) -> bool {
@@ -162,7 +158,7 @@ pub(crate) struct Runtime<S> {
     threads: threads::Threads,
     clock: Clock,
     transport: Transport,
-    storage: S,
+    storage: Backend<S>,
     observer: Option<TraceFile>,
     interest: Interest,
     requests: OpenRequests,
@@ -196,7 +192,7 @@ impl<S: Storage> Runtime<S> {
         node: Node,
         clock: Clock,
         transport: Transport,
-        storage: S,
+        storage: Backend<S>,
         (initial_events, opened): (Vec<Event>, Vec<Opened>),
         observer: Option<TraceFile>,
         hub: Hub,
@@ -655,7 +651,8 @@ mod tests {
         let (transport, inbound) = Transport::start(settings).await.expect("a free port");
         let (_happened, disk) = mpsc::unbounded_channel();
         let (clock, start) = (Clock::start(), (Vec::new(), Vec::new()));
-        let runtime = Runtime::new(node, clock, transport, Ended, start, None, Hub::default());
+        let runtime =
+            Runtime::new(node, clock, transport, Backend::Own(Ended), start, None, Hub::default());
         let run = runtime.run(inbound, disk, std::future::pending());
         let ended = tokio::time::timeout(Duration::from_secs(10), run).await;
         assert!(matches!(ended, Ok(Err(RuntimeError::Disk))), "{ended:?}");

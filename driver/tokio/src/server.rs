@@ -17,8 +17,8 @@
 //! # }
 //! ```
 
-mod backend;
 mod capacity;
+pub(crate) mod extension;
 mod forming;
 
 use std::net::SocketAddr;
@@ -28,26 +28,29 @@ use std::sync::Arc;
 use jetwake::command::Command;
 use jetwake::config::ConfigError;
 use jetwake::event::{Event, Opened};
-use jetwake::ids::{ByteCount, GroupId, GroupName, PeerId};
+use jetwake::ids::{ByteCount, GroupId, GroupName};
 use jetwake::memory::MemoryDisk;
 use jetwake::node::{Node, Setup};
 use jetwake::trace::Start;
 use jetwake::wire::StorageType;
-use jetwake_disk::internals::{LoneCommit, Owner, ServerDisk};
-use jetwake_net::internals::{Bounds, Compiled, Inbound, Security, Transport, TransportSettings};
+use jetwake_monitor::internals::{About, Monitor};
+use jetwake_net::internals::Compiled;
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
 
-use self::backend::Backend;
+use self::extension::{Extension, observe, shared_groups};
 use crate::client::META_GROUP;
 use crate::clock::Clock;
 use crate::disk::{Disk, DiskError};
+use jetwake_disk::internals::Owner;
 use crate::embed::{Hub, JetStreamHandle, StreamHandle};
 use crate::memory_budget::{MemoryBudget, PROCESS_BYTES};
-use crate::monitor::{About, Monitor};
-use crate::runtime::lone_commits::Committer;
+use crate::runtime::backend::Backend;
 use crate::runtime::{Runtime, RuntimeError, Storage};
-use crate::settings::{ServerConfig, Settings};
+use crate::settings::ServerConfig;
+use crate::settings::changes::needing_restart;
+use crate::settings::check::check;
+use crate::settings::node::transport_settings;
 use crate::trace_file::TraceFile;
 use crate::transport::{PeerTransport, TransportError};
 use crate::transport::tls::TlsError;
@@ -90,28 +93,12 @@ pub enum StartError {
     },
 }
 
-/// The parts with which `jetwake-serve` makes a node into a NATS server.
-#[doc(hidden)]
-#[derive(Default)]
-pub struct Extension<'a> {
-    /// Called before the node starts.
-    pub attach: Option<Attach<'a>>,
-    /// Replaces the monitor of [`ServerConfig::http`].
-    pub monitor: Option<Monitor>,
-    /// Whether to leave the data directory alone, and store everything in memory.
-    pub in_memory: bool,
-    /// Replaces the JetStream domain.
-    pub domain: Option<String>,
-}
-
-type Attach<'a> = Box<dyn FnOnce(&mut Transport) + Send + 'a>;
-
 /// A node that is ready to run.
 pub struct Server(StorageServer<Disk>);
 
 /// Like a [`Server`], from [`start_with_storage`](crate::embed::Builder::start_with_storage).
 pub struct StorageServer<S> {
-    runtime: Runtime<Backend<S>>,
+    runtime: Runtime<S>,
     inbound: mpsc::Receiver<Inbound>,
     disk: mpsc::UnboundedReceiver<Event>,
     /// Weak, so that the channel closes when the disk's threads exit.
@@ -128,34 +115,16 @@ impl Server {
     /// the start, and the process may then exit. If it does not, the directory stays locked until
     /// the conversion ends.
     ///
-    /// A new program uses [`start_with`](Self::start_with), which has all options.
-    ///
-    /// # Errors
-    /// [`StartError`] names the field, file or address that prevents the start.
-    pub async fn start(settings: &Settings, trace: Option<&Path>) -> Result<Self, StartError> {
-        Self::start_with(&settings.clone().into(), trace).await
-    }
-
-    /// Like [`start`](Self::start), with the options that only [`ServerConfig`] has.
-    ///
     /// # Errors
     /// [`StartError`] names the field, file or address that prevents the start.
     pub async fn start_with(
-        server: &ServerConfig,
+        config: &ServerConfig,
         trace: Option<&Path>,
     ) -> Result<Self, StartError> {
-        let mut server = server.clone();
-        server.trace = trace.map(Path::to_owned).or(server.trace);
-        Self::compiled(server, Hub::default(), Extension::default()).await
-    }
-
-    /// Like [`start_with`](Self::start_with), with further parts.
-    #[doc(hidden)]
-    pub fn start_extended<'a>(
-        server: &'a ServerConfig,
-        extension: Extension<'a>,
-    ) -> Compiled<'a, Result<Self, StartError>> {
-        Self::compiled(server.clone(), Hub::default(), extension)
+        let mut config = config.clone().without_own_address();
+        check(&config)?;
+        config.trace = trace.map(Path::to_owned).or(config.trace);
+        Self::compiled(config, Hub::default(), Extension::default()).await
     }
 
     pub(crate) fn compiled(
@@ -190,26 +159,6 @@ impl Server {
         self.0.reloader.clone()
     }
 
-    /// Has the event loop pass small commits to `committer`, and then return `Pending`. The loop's
-    /// thread should perform each before it polls the loop again. If that takes long, another thread must
-    /// poll the loop.
-    #[doc(hidden)]
-    pub fn commit_with(&mut self, committer: impl Fn(LoneCommit) + Send + Sync + 'static) {
-        self.0.runtime.committer = Some(Committer(Box::new(committer)));
-    }
-
-    /// Returns a function that reports to the running node whether a peer supports binary stream
-    /// snapshots; see [`Event::Announced`].
-    pub fn announcer(&self) -> impl Fn(PeerId, bool) + Send + 'static {
-        let events = self.0.events.clone();
-        move |peer, binary_snapshots| {
-            if let Some(events) = events.upgrade() {
-                // Sending fails only after the loop has ended, when events no longer matter.
-                let _ = events.send(Event::Announced { peer, binary_snapshots });
-            }
-        }
-    }
-
     /// Runs the node until `stop` completes, and then transfers the leadership of the groups that it
     /// leads. Dropping the future instead stops the node abruptly, like a crash.
     ///
@@ -237,33 +186,29 @@ impl<S: Storage> StorageServer<S> {
     pub(crate) async fn assemble(
         server: &ServerConfig,
         hub: Hub,
-        Extension { attach, monitor, in_memory, domain }: Extension<'_>,
+        Extension { attach, monitor, in_memory, domain, catchups, observes }: Extension<'_>,
         own: Option<(S, mpsc::UnboundedReceiver<Event>)>,
     ) -> Result<Self, StartError> {
-        let settings = &server.settings;
-        let seed = settings.seed.unwrap_or_else(randomness::draw);
+        let seed = server.seed.unwrap_or_else(randomness::draw);
         let security = load_security(server)?.unwrap_or(Security::Plaintext);
         if let Err(error) = check_certificate(server, &security) {
             tracing::error!(target: LOG, "the peers will refuse this node: {error}");
         }
-        server.check_accounts()?;
         let shards = crate::runtime::threads::shard_count(server.threads)?;
         let budget = MemoryBudget::find(server.max_memory)?;
         let mut config = server.core(seed)?;
         config.domain = domain.unwrap_or(config.domain);
-        if let PeerTransport::Nats(access) = &settings.way {
-            let limits =
-                jetwake_net::internals::nats::fit_limits(access, &settings.name, config.limits)
-                    .await;
+        if let PeerTransport::Nats(access) = &server.transport {
+            let limits = jetwake_net::internals::nats::fit_limits(access, &server.name, config.limits).await;
             config.limits = limits.map_err(TransportError::from)?;
         }
         // The node starts last, but invalid settings must leave the disk untouched.
-        config.validate().map_err(|error| settings.name_field(error))?;
+        config.validate().map_err(|error| server.name_field(error))?;
         let create =
             |path: PathBuf| TraceFile::create(&path).map_err(|why| StartError::Trace { path, why });
         let mut observer = server.trace.clone().map(create).transpose()?;
         let names: Vec<GroupName> = config.groups.iter().map(|group| group.name.clone()).collect();
-        let mut transport = settings.transport(security, seed);
+        let mut transport = transport_settings(server, security, seed);
         fit_queues(&mut transport.bounds, budget);
         if own.is_none() {
             transport.bounds.clients = max_clients(&transport, names.len())?;
@@ -272,7 +217,7 @@ impl<S: Storage> StorageServer<S> {
         let weak = events.downgrade();
         // Before the disk is opened, so that health checks get a 503 while the node reads it.
         let is_monitored = server.http.is_some() || server.nats_system.is_some();
-        let start_monitor = || Monitor::start(server.http.as_deref(), &settings.dir, about(server));
+        let start_monitor = || Monitor::start(server.http.as_deref(), &server.dir, about(server));
         let monitor = monitor.map(Ok).or_else(|| is_monitored.then(start_monitor)).transpose()?;
         let (mut disk, mut opened) = if let Some((storage, results)) = own {
             disk_events = results;
@@ -292,7 +237,7 @@ impl<S: Storage> StorageServer<S> {
         };
         let discovery = forming::start(server, &mut opened)?;
         let (mut transport, inbound) = Transport::start_with(transport, discovery).await?;
-        if let Some(service) = settings.client_service() {
+        if let Some(service) = &server.nats_clients {
             transport.connect_nats_clients(service.clone()).await?;
         }
         let has_listener = attach.is_some();
@@ -305,6 +250,10 @@ impl<S: Storage> StorageServer<S> {
         let address = transport.address();
         let ((mut setup, mut events), clock) =
             (server.setup(transport.client_options()), Clock::start());
+        setup.shared = shared_groups(&server.groups, &catchups);
+        if observes {
+            events.extend(observe(&server.groups));
+        }
         let offered = setup.options.server.as_ref().filter(|_| matches!(disk, Backend::Disk(_)));
         let capacity = offered.map(|it| capacity::CapacityWatch::start(server, it, weak.clone()));
         let reloader = Reloader {
@@ -387,15 +336,11 @@ fn apply_budget(setup: &mut Setup, budget: Option<MemoryBudget>) {
 
 /// Describes a server without a listener for NATS clients.
 fn about(server: &ServerConfig) -> About {
-    let settings = &server.settings;
-    let host = settings.listen.rsplit_once(':').map_or("", |(host, _)| host).into();
-    let domain = settings
-        .client_service()
-        .and_then(|service| service.access.domain.clone())
-        .unwrap_or_default();
+    let host = server.listen.rsplit_once(':').map_or("", |(host, _)| host).into();
+    let domain = server.domain();
     let tags = server.jetstream.iter().flat_map(|it| it.tags.clone()).collect();
-    let (name, cluster) = (settings.name.clone(), settings.cluster.clone());
-    let store_dir = settings.dir.display().to_string();
+    let (name, cluster) = (server.name.clone(), server.cluster.clone());
+    let store_dir = server.dir.display().to_string();
     About { id: name.clone(), name, cluster, host, domain, tags, store_dir, ..About::default() }
 }
 
@@ -418,14 +363,14 @@ async fn open_disk(
     names: Vec<GroupName>,
     report: impl Fn(Event) + Send + Sync + 'static,
 ) -> Result<(Disk, Vec<Opened>), DiskError> {
-    let (settings, encryption) = (&server.settings, server.encryption.clone());
-    let ((done, opened), dir) = (oneshot::channel(), &settings.dir);
-    let (path, name) = (dir.clone(), settings.name.clone());
+    let encryption = server.encryption.clone();
+    let ((done, opened), dir) = (oneshot::channel(), &server.dir);
+    let (path, name) = (dir.clone(), server.name.clone());
     // Servers that were added at run time are not in the settings.
     let may_have_grown = server.routing.is_some()
         || names.iter().any(|name| name.as_str() == crate::embed::DIRECTORY_GROUP);
     let alone =
-        settings.way == PeerTransport::Direct && settings.peers.is_empty() && !may_have_grown;
+        server.transport == PeerTransport::Direct && server.peers.is_empty() && !may_have_grown;
     let open = move || {
         let owner = Owner { name: &name, alone };
         drop(done.send(Disk::open_with(&path, Some(owner), encryption.as_ref(), &names, report)));
@@ -454,43 +399,43 @@ impl Reloader {
     /// # Errors
     /// The certificates cannot be used, or `config` is another server's. Nothing has changed.
     pub fn reload(&self, config: &ServerConfig) -> Result<Vec<String>, StartError> {
-        let (old, new) = (&self.started.settings, &config.settings);
+        let old = &*self.started;
+        let new = &config.clone().without_own_address();
         if new.name != old.name {
             let why = format!("found {:?}, but this server runs as {:?}", new.name, old.name);
             return Err(ConfigError { field: "name".into(), why }.into());
         }
-        let security = load_security(config)?;
-        security.iter().try_for_each(|security| check_certificate(config, security))?;
+        let security = load_security(new)?;
+        security.iter().try_for_each(|security| check_certificate(new, security))?;
         // Only a server with routes turns TLS on or off while it runs.
-        if config.routing.is_some() || old.tls.is_some() && security.is_some() {
+        if new.routing.is_some() || old.tls.is_some() && security.is_some() {
             self.transport.set_security(security.unwrap_or(Security::Plaintext));
         }
-        if let Some(routing) = config.routing.clone() {
+        if let Some(routing) = new.routing.clone() {
             self.transport.set_cluster(&new.cluster);
             self.transport.set_routing(routing);
-        } else if std::mem::discriminant(&old.way) == std::mem::discriminant(&new.way) {
+        } else if std::mem::discriminant(&old.transport) == std::mem::discriminant(&new.transport) {
             // Peers behind a NATS server have no addresses to dial.
             self.transport.set_peers(new.peers.clone());
         }
-        self.capacity.iter().for_each(|capacity| capacity.reload(config));
-        Ok(self.started.needing_restart(config))
+        self.capacity.iter().for_each(|capacity| capacity.reload(new));
+        Ok(needing_restart(old, new))
     }
 }
 
 fn load_security(server: &ServerConfig) -> Result<Option<Security>, TlsError> {
-    let files = server.settings.tls.as_ref();
+    let files = server.tls.as_ref();
     files.map(|files| Security::load_for(files, server.routing.as_ref())).transpose()
 }
 
 /// Checks that the certificate is this server's, if there are peers that verify it.
 fn check_certificate(server: &ServerConfig, security: &Security) -> Result<(), TlsError> {
-    let settings = &server.settings;
-    let peers: Vec<String> = settings.peers.keys().cloned().collect();
+    let peers: Vec<String> = server.peers.keys().cloned().collect();
     let is_unchecked = server.routing.as_ref().map_or(peers.is_empty(), |it| it.certifies_hosts);
-    if settings.way != PeerTransport::Direct || is_unchecked {
+    if server.transport != PeerTransport::Direct || is_unchecked {
         return Ok(());
     }
-    security.check_server(&settings.name, &peers)
+    security.check_server(&server.name, &peers)
 }
 
 /// The configured maximum number of clients, reduced to fit the limit on open files.

@@ -1,24 +1,23 @@
-//! The `jetwake` command line, and the tools behind its commands.
+//! The `jetwake` command line, and the tools behind its commands. It is not meant for other programs.
 
 #[cfg(feature = "nats")]
-pub mod adopt;
+mod adopt;
+mod cli;
+mod decode;
+mod demo;
 #[doc(hidden)]
-pub mod cli;
-pub mod decode;
-pub mod demo;
+pub mod internals;
 #[cfg(feature = "nats")]
 mod moving;
 #[cfg(feature = "nats")]
-pub mod nats_client;
-pub mod replay;
+mod nats_client;
+mod replay;
 #[cfg(feature = "nats")]
-pub mod shadow;
+mod shadow;
 #[cfg(feature = "nats")]
-pub mod tap;
+mod tap;
 
 use jetwake_net::internals::{client, text};
+use jetwake_net::transport;
 #[cfg(feature = "nats")]
 use jetwake_tokio::disk;
-#[cfg(feature = "nats")]
-use jetwake_tokio::server;
-use jetwake_tokio::{clock, settings, transport};

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jetwake::event::ClientEvent;
+use jetwake_monitor::internals::{Inspector, Monitor};
 use jetwake_net::internals::Transport;
 use jetwake_net::internals::routes::{Handover, Routes};
 use jetwake_tokio::embed::JetStreamHandle;
-use jetwake_tokio::monitor::{Inspector, Monitor};
-use jetwake_tokio::server::{Extension, Reloader};
+use jetwake_tokio::internals::{Extension, commit_with, start_extended};
+use jetwake_tokio::server::Reloader;
 use jetwake_tokio::settings::ServerConfig;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
@@ -115,8 +116,9 @@ impl Backend {
         if let Some(node) = config.node_config()? {
             let parts = NodeParts {
                 link: Link::new(Arc::clone(shared), config.cluster_name(), config.memory_budget()?),
-                monitor: monitor.for_node(&node.settings.dir),
+                monitor: monitor.for_node(&node.dir),
                 config: node,
+                is_alone: !config.is_clustered(),
                 in_memory: config.store_dir.is_none(),
                 domain: config.domain.clone(),
             };
@@ -223,6 +225,7 @@ struct NodeParts {
     config: ServerConfig,
     link: Link,
     monitor: Monitor,
+    is_alone: bool,
     in_memory: bool,
     domain: String,
 }
@@ -235,8 +238,8 @@ impl NodeParts {
         started: Started<StartedNode>,
         mut stop: oneshot::Receiver<()>,
     ) -> Result<(), ServeError> {
-        let Self { config, link, monitor, in_memory, domain } = self;
-        let (is_alone, mut routes) = (config.routing.is_none(), None);
+        let Self { config, link, monitor, is_alone, in_memory, domain } = self;
+        let mut routes = None;
         let attach = Box::new(|transport: &mut Transport| {
             transport.serve_local(Box::new(link));
             // The port would let any local process past the NATS clients' login.
@@ -247,15 +250,16 @@ impl NodeParts {
             monitor: Some(monitor),
             in_memory,
             domain: Some(domain),
+            ..Extension::default()
         };
         let server = tokio::select! {
-            server = jetwake_tokio::server::Server::start_extended(&config, extension) => server,
+            server = start_extended(&config, extension) => server,
             _ = &mut stop => return Ok(()),
         };
         match server {
             Ok(mut server) => {
                 if let Some(errands) = errands {
-                    server.commit_with(move |commit| errands.commit(commit));
+                    commit_with(&mut server, move |commit| errands.commit(commit));
                 }
                 let (reloader, jetstream) = (server.reloader(), server.jetstream());
                 let _ = started.send(Ok(StartedNode { reloader, jetstream, routes }));

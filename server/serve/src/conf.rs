@@ -19,10 +19,11 @@ mod websocket;
 use std::path::{Path, PathBuf};
 
 use jetwake_auth::internals::AllowedAlgorithms;
-use jetwake_tokio::settings::resolve_path;
+use jetwake_tokio::internals::resolve_path;
 
 use self::values::{Block, Reading, Setting};
 use crate::config::Config;
+use crate::config::flags::Flags;
 use crate::error::ServeError;
 
 type Result<T> = std::result::Result<T, ServeError>;
@@ -49,7 +50,7 @@ impl Config {
     ///
     /// # Errors
     /// Those of [`read`](Self::read).
-    pub fn read_text(&mut self, path: &Path, text: &str) -> Result<()> {
+    pub(crate) fn read_text(&mut self, path: &Path, text: &str) -> Result<()> {
         self.apply(&syntax::parse(path, text)?)
     }
 

@@ -1,10 +1,13 @@
 //! The configuration of a server, and the checks that keep an open server from being exposed.
 
 pub(crate) mod access;
+pub(crate) mod account;
 pub(crate) mod callout;
 pub(crate) mod cluster;
+pub(crate) mod flags;
 pub(crate) mod keys;
 pub(crate) mod leaves;
+mod node;
 pub(crate) mod notes;
 pub(crate) mod operator;
 pub(crate) mod sharing;
@@ -15,17 +18,17 @@ use std::net::ToSocketAddrs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use jetwake::limits::Timers;
 use jetwake::options::AccountOptions;
 use jetwake_auth::internals::{AllowedAlgorithms, CalloutSettings, KeyKind, PublicKey};
 use jetwake_disk::internals::owner;
 use jetwake_router::{AccountSubjects, Limits, Role};
 use jetwake_tokio::disk::KeySources;
-use jetwake_tokio::memory_budget::MemoryBudget;
-use jetwake_tokio::settings::{
-    Account, DEFAULT_CLUSTER, JetStream, RawSettings, ServerConfig, read_keys, resolve_path,
-};
+use jetwake_tokio::internals::{DEFAULT_CLUSTER, MemoryBudget};
+use jetwake_tokio::settings::JetStream;
 
 pub(crate) use self::access::{ClientTls, Credentials, Login};
+use self::account::Account;
 use self::cluster::Cluster;
 use self::keys::FileKeys;
 use self::notes::{Note, OR_NATS_DEFAULTS};
@@ -75,7 +78,7 @@ pub struct Config {
     /// The users. Without any, every client is admitted. It may then also operate the servers, except
     /// with [`nats_defaults`](Self::nats_defaults) or if TLS verifies its certificate.
     pub logins: Vec<Login>,
-    /// The accounts that have JetStream beside the global one, with their limits. `leaf` is not used.
+    /// The accounts that have JetStream beside the global one, with their limits.
     /// Any other account that a login names has only core NATS.
     pub accounts: BTreeMap<String, Account>,
     /// The exports, imports and subject mappings of the accounts, by name. The global account is `$G`.
@@ -105,8 +108,11 @@ pub struct Config {
     pub lame_duck_grace_period: Duration,
     /// Maximum duration of a lame duck.
     pub lame_duck_duration: Duration,
-    /// Further settings of the node. Only `timers`, `limits` and `seed` are used.
-    pub node: RawSettings,
+    /// The timers of replication, which `docs/limits.md` lists.
+    pub timers: Timers,
+    /// The internal limits on that page, with those of `jetstream.limits.batch`. While `message` has its
+    /// default, it grows with `max_payload`.
+    pub node_limits: jetwake::limits::Limits,
     /// The file that records the node's run for `jetwake replay`, if any. It is not encrypted.
     pub trace_file: Option<PathBuf>,
     /// The number of shards for the streams that clients create, each with a thread: 1 to 64. By default,
@@ -127,7 +133,9 @@ pub struct Config {
     pub log_max_num: usize,
     /// For the program: whether it logs at the debug level.
     pub debug: bool,
-    /// The port that [`set_http_port`](Self::set_http_port) has set.
+    /// Whether a flag has set the limit `message`, even to its default.
+    pub(crate) has_message_limit: bool,
+    /// The port that [`set_http_port`](flags::Flags::set_http_port) has set.
     pub(crate) http_port: Option<u16>,
     /// The host that a file has named for monitoring.
     pub(crate) http_host: Option<String>,
@@ -205,7 +213,8 @@ impl Config {
             write_deadline: Duration::from_secs(10),
             lame_duck_grace_period: Duration::from_secs(10),
             lame_duck_duration: Duration::from_mins(2),
-            node: RawSettings::default(),
+            timers: Timers::default(),
+            node_limits: jetwake::limits::Limits::default(),
             trace_file: None,
             threads: None,
             max_memory: None,
@@ -215,6 +224,7 @@ impl Config {
             log_size_limit: 0,
             log_max_num: 0,
             debug: false,
+            has_message_limit: false,
             http_port: None,
             http_host: None,
             http_has_tls: false,
@@ -240,60 +250,9 @@ impl Config {
         Self { store_dir: Some(dir.into()), ..Self::in_memory() }
     }
 
-    /// Serves monitoring on this port of the host that a file has named for it. The default is `127.0.0.1`,
-    /// or with [`nats_defaults`](Self::nats_defaults) the host for clients.
-    pub fn set_http_port(&mut self, port: u16) {
-        let default = if self.nats_defaults { &self.host } else { "127.0.0.1" };
-        self.http = Some(host_and_port(self.http_host.as_deref().unwrap_or(default), port));
-        self.http_port = Some(port);
-    }
-
-    /// Turns JetStream on, with the settings that a file has given while it left JetStream off.
-    pub fn enable_jetstream(&mut self) {
-        let jetstream = self.jetstream.get_or_insert_default();
-        if let Some(mut idle) = self.idle_jetstream.take() {
-            idle.joins |= jetstream.joins;
-            *jetstream = idle;
-        }
-    }
-
     /// The settings of JetStream, whether it is on or off.
     pub(crate) fn jetstream_settings(&mut self) -> &mut JetStream {
         self.jetstream.as_mut().unwrap_or_else(|| self.idle_jetstream.get_or_insert_default())
-    }
-
-    /// Sets the host for clients, and for monitoring if that [follows it](Self::set_http_port).
-    pub fn set_host(&mut self, host: &str) {
-        let follows =
-            self.http_port.filter(|port| self.http == Some(host_and_port(&self.host, *port)));
-        self.host = host.into();
-        if let Some(port) = follows {
-            self.set_http_port(port);
-        }
-    }
-
-    /// Sets the only login, as a flag does. It keeps the permissions of the one that it replaces.
-    ///
-    /// # Errors
-    /// A file lists users, or has another kind of login. nats-server would ignore one of the two.
-    pub fn set_login(&mut self, credentials: Credentials) -> Result<(), ServeError> {
-        self.places.remove("0");
-        let kind = std::mem::discriminant(&credentials);
-        match (&mut self.logins[..], &self.users_listed) {
-            ([], None) => self.logins.push(credentials.into()),
-            ([only], None) if std::mem::discriminant(&only.credentials) == kind => {
-                only.credentials = credentials
-            }
-            (_, place) => {
-                let place =
-                    place.as_deref().unwrap_or("authorization: found another kind of login");
-                return Err(ServeError::setting(
-                    "--user or --auth",
-                    format!("{place}: remove that or the flag"),
-                ));
-            }
-        }
-        Ok(())
     }
 
     /// Whether a callout service or an operator admits users.
@@ -332,7 +291,7 @@ impl Config {
     /// The directory of jetwake's own files: the `store_dir`, or `jetstream/$G/_jetwake` in it. Existing
     /// data is found in either. New data goes to the second with [`nats_defaults`](Self::nats_defaults),
     /// because a container's volume may cover only `jetstream`, and beside nats-server's store or the log.
-    pub fn data_dir(&self) -> Option<PathBuf> {
+    pub(crate) fn data_dir(&self) -> Option<PathBuf> {
         let store = self.store_dir.clone()?;
         let log = self.log_file.as_ref().and_then(|it| it.canonicalize().ok());
         let has_log =
@@ -346,7 +305,7 @@ impl Config {
     }
 
     /// Whether a server has already used the [data directory](Self::data_dir).
-    pub fn has_data(&self) -> bool {
+    pub(crate) fn has_data(&self) -> bool {
         self.data_dir().is_some_and(|dir| has_data(&dir))
     }
 
@@ -479,56 +438,6 @@ impl Config {
             return Err(ServeError::setting("host", why));
         }
         Ok(())
-    }
-
-    /// The settings of the node, unless JetStream is off.
-    pub(crate) fn node_config(&self) -> Result<Option<ServerConfig>, ServeError> {
-        let is_clustered = self.is_clustered();
-        if is_clustered && self.jetstream.is_none() {
-            self.route_listen().and(self.routing())?;
-        } else if is_clustered && self.store_dir.is_none() {
-            return Err(ServeError::setting("cluster", "needs a store_dir for JetStream"));
-        }
-        if self.trace_file.is_some() && self.jetstream.is_none() {
-            return Err(ServeError::setting("trace_file", "needs jetstream"));
-        }
-        let Some(jetstream) = &self.jetstream else { return Ok(None) };
-        // The logs name their only member, so the node keeps the name with which it began.
-        let owner = self.data_dir().filter(|_| self.is_standalone()).and_then(|dir| owner(&dir));
-        let dir = self.data_dir().unwrap_or_else(|| "memory".into());
-        let settings = RawSettings {
-            name: Some(owner.unwrap_or_else(|| self.server_name.clone())),
-            cluster: Some(self.cluster_name().into()),
-            listen: Some("127.0.0.1:0".into()),
-            dir: Some(resolve_path("dir", Path::new(""), &dir)?),
-            insecure_plaintext: true,
-            seed: self.node.seed,
-            timers: self.node.timers.clone(),
-            limits: self.node.limits.clone(),
-            ..RawSettings::default()
-        };
-        let mut config = ServerConfig::from(settings.without_streams()?);
-        config.encryption = self.encryption.as_ref().map(read_keys).transpose()?;
-        if is_clustered {
-            self.add_cluster(&mut config)?;
-        }
-        config.trace.clone_from(&self.trace_file);
-        (config.threads, config.max_memory) = (self.threads, self.max_memory);
-        config.encryption = self.encryption_of_file()?.or(config.encryption);
-        let own = config.jetstream.insert(jetstream.clone());
-        own.accounts.clone_from(&self.accounts);
-        if self.is_standalone() {
-            own.unique_tag.clear();
-        }
-        if !self.node.limits.contains_key("message") {
-            let limit = &mut config.settings.limits.message;
-            // An explicit limit on messages between peers overrides this.
-            let is_raised = self.node.limits.contains_key("peer_message");
-            let most = if is_raised { MAX_ROUTED_PAYLOAD } else { MAX_STORED_PAYLOAD };
-            *limit = (*limit)
-                .max(jetwake::ids::ByteCount::new(self.limits.max_payload.min(most) as u64));
-        }
-        Ok(Some(config))
     }
 
     pub(crate) fn memory_budget(&self) -> Result<Option<MemoryBudget>, ServeError> {

@@ -10,6 +10,7 @@ use jetwake::event::ClientEvent;
 use jetwake::ids::ByteCount;
 use jetwake::options::AccountOptions;
 use jetwake_import::internals::{Board, Import, Standby, Store, Target};
+use jetwake_tokio::internals::capacity;
 use jetwake_tokio::settings::ServerConfig;
 
 use self::dial::Local;
@@ -149,7 +150,7 @@ impl Hold {
     }
 
     fn set(&self, shared: &Shared, holds: bool) {
-        let capacity = self.0.as_ref().and_then(|node| node.capacity()).map(|mut capacity| {
+        let capacity = self.0.as_ref().and_then(|node| capacity(node)).map(|mut capacity| {
             capacity.disk = if holds { UNLIMITED } else { capacity.disk };
             ClientEvent::Capacity(capacity.into())
         });
@@ -182,7 +183,7 @@ impl Server {
     ///
     /// # Errors
     /// [`ServeError`] names the file, stream or setting that prevents the import.
-    pub async fn import(config: &Config) -> Result<bool, ServeError> {
+    pub(crate) async fn import(config: &Config) -> Result<bool, ServeError> {
         let mut quiet = without_listeners(config);
         let importer = Importer::prepare(&mut quiet, false)?;
         if importer.import.is_none() {
@@ -195,7 +196,17 @@ impl Server {
 /// A single server with the directory, the keys and the limits of a configuration.
 fn without_listeners(config: &Config) -> Config {
     let Config {
-        server_name, store_dir, encryption, keys, accounts, limits, node, max_memory, ..
+        server_name,
+        store_dir,
+        encryption,
+        keys,
+        accounts,
+        limits,
+        timers,
+        node_limits,
+        has_message_limit,
+        max_memory,
+        ..
     } = config.clone();
     let mut quiet = Config {
         server_name,
@@ -204,7 +215,9 @@ fn without_listeners(config: &Config) -> Config {
         keys,
         accounts,
         limits,
-        node,
+        timers,
+        node_limits,
+        has_message_limit,
         max_memory,
         ..Config::in_memory()
     };

@@ -30,6 +30,8 @@ mod guests;
 mod handshake;
 mod import;
 mod internal_client;
+#[doc(hidden)]
+pub mod internals;
 mod link;
 mod listeners;
 mod login;
@@ -52,18 +54,19 @@ pub use config::Config;
 pub use config::access::{
     CertificateFiles, ClientTls, ConnectionType, Credentials, Login, TlsVersion,
 };
+pub use config::account::Account;
 pub use config::cluster::Cluster;
 pub use config::websocket::WebSocket;
 pub use error::ServeError;
-pub use jetwake_import::{ConvertedStream, ImportError, Obstacle, Rehearsal};
+pub use jetwake_import::ImportError;
 pub use jetwake_net::transport::tls::TlsFiles;
 pub use jetwake_router::{
-    AccountSubjects, Destination, Export, Import, Limits, Mapping, NATS_VERSION, Permissions,
-    ResponseType, Role, Rules, SharingKind,
+    AccountSubjects, Destination, Export, Import, Limits, Mapping, Permissions, ResponseType, Role,
+    Rules, SharingKind,
 };
 pub use jetwake_tokio::disk::KeySources;
 pub use jetwake_tokio::embed::{ConsumerHandle, HandleError, JetStreamHandle, StreamHandle};
-pub use jetwake_tokio::settings::{Account, JetStream};
+pub use jetwake_tokio::settings::JetStream;
 pub use server::Server;
 
 /// The `tracing` target of this crate.

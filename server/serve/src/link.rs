@@ -12,7 +12,7 @@ use jetwake::event::ClientEvent;
 use jetwake::options::ClientOptions;
 use jetwake_net::internals::LocalClients;
 use jetwake_router::Router;
-use jetwake_tokio::memory_budget::MemoryBudget;
+use jetwake_tokio::internals::MemoryBudget;
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::shared::Shared;

@@ -8,8 +8,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use jetwake::wire::GoTime;
+use jetwake_monitor::internals::{About, AccountLimits, Handshake, Inspector, Monitor, Peers};
 use jetwake_router::Role;
-use jetwake_tokio::monitor::{About, AccountLimits, Handshake, Inspector, Monitor, Peers};
 use jetwake_tokio::server::StartError;
 use serde_json::{Value, json};
 use tokio::sync::watch;

@@ -9,9 +9,11 @@ use jetwake::event::ClientEvent;
 use jetwake::options::{AccountOptions, ServerLimits};
 use jetwake::wire::ClientInfo;
 use jetwake_router::{Identity, Limits};
-use jetwake_tokio::settings::{Account, JetStream, ServerConfig};
+use jetwake_tokio::internals::{self as driver, capacity, quotas};
+use jetwake_tokio::settings::{JetStream, ServerConfig};
 
 use crate::config::Config;
+use crate::config::account::Account;
 use crate::config::callout::AUTH_CALLOUT;
 use crate::config::operator::{OPERATOR, RESOLVER};
 use crate::error::ServeError;
@@ -100,7 +102,7 @@ fn resolver_dir(config: &Config) -> Option<&Path> {
 pub(crate) fn needing_restart(old: &Config, new: &Config) -> Result<Vec<String>, ServeError> {
     let mut names = match (old.node_config()?, new.node_config()?) {
         (Some(before), Some(after)) if old.is_clustered() == new.is_clustered() => {
-            fixed_part(before).needing_restart(&fixed_part(after))
+            driver::needing_restart(&fixed_part(before), &fixed_part(after))
         }
         (None, None) if old.is_clustered() == new.is_clustered() => {
             let has_moved = new.is_clustered() && old.cluster.listen != new.cluster.listen;
@@ -141,12 +143,12 @@ fn changes_of_process(old: &Config, new: &Config) -> impl Iterator<Item = String
 
 /// Clears the settings that [`node_events`] and the transport apply.
 fn fixed_part(mut node: ServerConfig) -> ServerConfig {
-    (node.settings.cluster, node.settings.tls) = Default::default();
-    let limits = &mut node.settings.limits;
+    (node.cluster, node.tls) = Default::default();
+    let limits = &mut node.limits;
     (limits.message, limits.batches, limits.node_batches) = Default::default();
     (limits.batch_messages, limits.batch_time) = Default::default();
     if let Some(it) = &mut node.jetstream {
-        (it.accounts, it.tags, it.max_memory_store, it.max_file_store) = Default::default();
+        (it.tags, it.max_memory_store, it.max_file_store) = Default::default();
         (it.max_ack_pending, it.max_request_batch, it.max_ha_assets) = Default::default();
         (it.default_max_consumers, it.duplicate_window, it.js_ack_fc_v2) = Default::default();
     }
@@ -159,7 +161,7 @@ pub(crate) const fn system_account(identity: &Identity) -> ClientEvent {
 }
 
 fn server_limits(jetstream: &JetStream, node: &ServerConfig) -> ClientEvent {
-    let (mut limits, of_node) = (ServerLimits::default(), &node.settings.limits);
+    let (mut limits, of_node) = (ServerLimits::default(), &node.limits);
     limits.max_ack_pending = jetstream.max_ack_pending;
     limits.max_request_batch = jetstream.max_request_batch;
     limits.max_ha_assets = jetstream.max_ha_assets;
@@ -186,7 +188,7 @@ pub(crate) fn account_events(
     let options = |name: &String| limits.get(name).unwrap_or(&unlimited).options(name);
     vec![
         ClientEvent::ServeAccounts(numbered.iter().map(options).collect()),
-        ClientEvent::Quotas(jetstream.quotas(limits).into()),
+        ClientEvent::Quotas(quotas(jetstream, Account::quotas(limits)).into()),
         enabled(with_jetstream),
     ]
 }
@@ -200,7 +202,7 @@ pub(crate) fn node_events(
 ) -> Vec<ClientEvent> {
     let mut events = vec![
         system_account(identity),
-        ClientEvent::MaxMessage(node.settings.limits.message),
+        ClientEvent::MaxMessage(node.limits.message),
         ClientEvent::GlobalNeedsStream(new.global_needs_stream),
     ];
     events.extend(new.jetstream.iter().map(|it| server_limits(it, node)));
@@ -212,7 +214,7 @@ pub(crate) fn node_events(
     let is_renamed = old.cluster_name() != new.cluster_name();
     events.extend(is_renamed.then(|| ClientEvent::ClusterName(new.cluster_name().into())));
     let differs = old.jetstream != new.jetstream || old.accounts.len() != new.accounts.len();
-    let changed = differs.then(|| node.capacity()).flatten();
+    let changed = differs.then(|| capacity(node)).flatten();
     events.extend(changed.map(|it| ClientEvent::Capacity(it.into())));
     events
 }

@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use data_encoding::BASE32_NOPAD;
+use jetwake_monitor::internals::Monitor;
 use jetwake_net::internals::randomness;
 use jetwake_router::{Connection, ConnectionId, Identity, Leaf, Router};
 use jetwake_tokio::embed::JetStreamHandle;
-use jetwake_tokio::monitor::Monitor;
-use jetwake_tokio::open_files;
+use jetwake_tokio::internals::open_files;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::accounts::Usage;
-use crate::Inspector;
+use crate::inspector::Inspector;
 use crate::jetstream::{JetStreamSample, Replica};
 use crate::probe::STEP;
 

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::overview::{Group, Overview};
 use super::report::{Figures, Key};
-use crate::About;
+use crate::inspector::About;
 
 /// The rows of a table's page.
 const ROWS: usize = 25;

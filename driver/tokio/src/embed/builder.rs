@@ -16,8 +16,10 @@ use super::network::OwnNetwork;
 use super::{ClusterHandle, Groups, Hub, MachineHandle, Network, NetworkInput, Replica};
 use crate::client::META_GROUP;
 use crate::runtime::Storage;
-use crate::server::{Extension, Server, StartError, StorageServer};
+use crate::server::extension::Extension;
+use crate::server::{Server, StartError, StorageServer};
 use crate::settings::ServerConfig;
+use crate::settings::check::check;
 use crate::transport::PeerTransport;
 
 /// Assembles a [`Server`] that replicates state machines beside the streams of its settings.
@@ -32,9 +34,9 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Starts from [`Settings`](crate::settings::Settings) or a [`ServerConfig`].
-    pub fn new(config: impl Into<ServerConfig>) -> Self {
-        Self { config: config.into(), hub: Hub::default(), members: None }
+    /// Starts from a server's settings, which it validates at the start.
+    pub fn new(config: ServerConfig) -> Self {
+        Self { config: config.without_own_address(), hub: Hub::default(), members: None }
     }
 
     /// Names the initial members of the meta group, and of the groups that are added after this call.
@@ -148,7 +150,7 @@ impl Builder {
     /// address, and uses only the names of the peers in its settings.
     pub fn network(&mut self, network: impl Network) -> NetworkInput {
         let (network, input) = OwnNetwork::new(network);
-        self.config.settings.way = PeerTransport::External;
+        self.config.transport = PeerTransport::External;
         self.hub.network = Some(network);
         input
     }
@@ -164,7 +166,7 @@ impl Builder {
     /// # Errors
     /// [`StartError`] names the field, file or address that prevents the start.
     pub async fn start(self) -> Result<Server, StartError> {
-        let Self { config, hub, .. } = self.finish();
+        let Self { config, hub, .. } = self.finish()?;
         Server::compiled(config, hub, Extension::default()).await
     }
 
@@ -180,28 +182,29 @@ impl Builder {
         storage: S,
         events: mpsc::UnboundedReceiver<Event>,
     ) -> Result<StorageServer<S>, StartError> {
-        let Self { config, hub, .. } = self.finish();
-        if config.settings.client_service().is_some() {
+        let Self { config, hub, .. } = self.finish()?;
+        if config.nats_clients.is_some() {
             let why = "not available with the application's own storage".into();
             return Err(ConfigError { field: "nats_clients".into(), why }.into());
         }
         StorageServer::assemble(&config, hub, Extension::default(), Some((storage, events))).await
     }
 
-    fn finish(mut self) -> Self {
+    fn finish(mut self) -> Result<Self, ConfigError> {
+        check(&self.config)?;
         if let Some((jetstream, members)) = self.config.jetstream.as_mut().zip(self.members.take())
         {
-            jetstream.joins = !members.contains(&self.config.settings.name);
+            jetstream.joins = !members.contains(&self.config.name);
             jetstream.servers = members;
         }
-        self.hub.machines.directory = Some(self.config.settings.dir.join("machines"));
-        self
+        self.hub.machines.directory = Some(self.config.dir.join("machines"));
+        Ok(self)
     }
 
     fn default_members(&self) -> Vec<String> {
-        let settings = &self.config.settings;
+        let settings = &self.config;
         let meta = self.config.jetstream.as_ref().filter(|it| it.joins || !it.servers.is_empty());
-        let of_meta = || Some(meta?.group(settings, false).ok()?.members);
+        let of_meta = || Some(meta?.group(settings).ok()?.members);
         self.members.clone().or_else(of_meta).unwrap_or_else(|| {
             let mut all: Vec<_> = settings.peers.keys().chain([&settings.name]).cloned().collect();
             all.sort();
@@ -210,7 +213,7 @@ impl Builder {
     }
 
     fn check_members(&self, members: &[String]) -> Result<(), String> {
-        let settings = &self.config.settings;
+        let settings = &self.config;
         match members.iter().find(|it| **it != settings.name && !settings.peers.contains_key(*it)) {
             Some(unknown) => Err(format!("{unknown:?} is not among the peers")),
             None if members.is_empty() => Err("found no members, expected at least one".into()),
@@ -227,7 +230,7 @@ impl Builder {
         let invalid = |why: String| ConfigError { field: format!("machine {name:?}"), why };
         let group = GroupName::new(name).map_err(|error| invalid(error.to_string()))?;
         self.check_members(&members).map_err(invalid)?;
-        let settings = &mut self.config.settings;
+        let settings = &mut self.config;
         let is_stream = |kind: &_| matches!(kind, GroupKind::Stream(stream) if stream.name == name);
         if settings.groups.iter().any(|other| other.name == group || is_stream(&other.kind)) {
             return Err(invalid("this server already has a group of that name".into()));

@@ -16,19 +16,13 @@ use super::{ConsumerHandle, GroupHandle, HandleError, StreamHandle};
 /// ```
 /// use jetwake_tokio::jetwake::wire::{AckPolicy, ConsumerConfig, StreamConfig};
 /// use jetwake_tokio::server::Server;
-/// use jetwake_tokio::settings::{JetStream, RawSettings, ServerConfig};
+/// use jetwake_tokio::settings::{JetStream, ServerConfig};
 ///
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let dir = tempfile::tempdir()?;
-/// let settings = RawSettings {
-///     name: Some("n1".into()),
-///     listen: Some("127.0.0.1:0".into()),
-///     dir: Some(dir.path().into()),
-///     insecure_plaintext: true,
-///     ..RawSettings::default()
-/// };
-/// let mut config = ServerConfig::from(settings.without_streams()?);
+/// let mut config = ServerConfig::new("n1", "127.0.0.1:0", dir.path());
+/// config.insecure_plaintext = true;
 /// config.jetstream = Some(JetStream::default());
 /// let server = Server::start_with(&config, None).await?;
 /// let jetstream = server.jetstream();

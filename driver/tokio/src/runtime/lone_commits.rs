@@ -14,7 +14,7 @@ pub(super) struct Traffic {
     pub(super) has_output: bool,
 }
 
-/// See [`Server::commit_with`](crate::server::Server::commit_with).
+/// See [`commit_with`](crate::internals::commit_with).
 pub(crate) struct Committer(pub(crate) Box<dyn Fn(LoneCommit) + Send + Sync>);
 
 impl Committer {

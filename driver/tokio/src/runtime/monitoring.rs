@@ -7,11 +7,11 @@ use bytes::Bytes;
 use jetwake::ids::ByteCount;
 use jetwake::ledger::Part;
 use jetwake::{Answer, Event, GroupId, Request, Time};
-use jetwake_net::internals::Requester;
+use jetwake_monitor::internals::{Probe, Purpose, Sample};
 
 use super::requests::Publish;
 use super::{Runtime, Storage};
-use crate::monitor::{Probe, Purpose, Sample};
+use jetwake_net::internals::Requester;
 
 /// Collects the answers to a probe's info requests. A request's ID is its group.
 #[derive(Debug, Default)]

@@ -13,6 +13,7 @@ use tokio::sync::mpsc::WeakUnboundedSender;
 
 use super::LOG;
 use crate::settings::ServerConfig;
+use crate::settings::capacity::capacity;
 
 /// The interval at which the free space is checked.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -57,7 +58,7 @@ impl CapacityWatch {
         let mut config = config.clone();
         // Only a restart changes the directory and the budget.
         config.max_memory = latest.max_memory;
-        config.settings.dir.clone_from(&latest.settings.dir);
+        config.dir.clone_from(&latest.dir);
         *latest = Arc::new(config);
     }
 
@@ -82,7 +83,7 @@ impl Watcher {
         if config.jetstream.as_ref().is_none_or(|it| it.max_file_store.is_some()) {
             return;
         }
-        let Ok(space) = rustix::fs::statvfs(&config.settings.dir) else { return };
+        let Ok(space) = rustix::fs::statvfs(&config.dir) else { return };
         let free = space.f_bavail.saturating_mul(space.f_frsize);
         // A reload may have measured the disk again, at a moment when it was full.
         let is_reloaded = !Arc::ptr_eq(&config, &self.config);
@@ -91,7 +92,7 @@ impl Watcher {
             return;
         }
         self.least_free = free;
-        let Some(mut server) = config.capacity() else { return };
+        let Some(mut server) = capacity(&config) else { return };
         let was_default =
             self.config.jetstream.as_ref().is_some_and(|it| it.max_file_store.is_none());
         let has_gained = server.disk.get().saturating_sub(self.offered) > self.offered / MIN_GAIN;

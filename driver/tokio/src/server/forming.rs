@@ -19,17 +19,17 @@ pub(super) fn start(
     let Some((routing, jetstream)) = server.routing.clone().zip(server.jetstream.as_ref()) else {
         return Ok(None);
     };
-    let (settings, disk) = (&server.settings, opened.pop().unwrap_or_default());
+    let disk = opened.pop().unwrap_or_default();
     let own = Card {
-        name: settings.name.clone(),
+        name: server.name.clone(),
         process: randomness::draw(),
-        address: settings.listen.clone(),
+        address: server.listen.clone(),
         joins: jetstream.joins,
         ..Card::default()
     };
     let founders =
         jetstream.servers.iter().flat_map(|list| list.split(',')).map(|it| it.trim().into());
-    let dir = settings.dir.clone();
+    let dir = server.dir.clone();
     let formation = Formation::with_disk(own, roster::read(&dir)?, disk, founders.collect());
     let store = Arc::new(move |it: &_| roster::write(&dir, it).map_err(|why| why.to_string()));
     Ok(Some(Start { formation, routing, store }))

@@ -1,9 +1,9 @@
 //! Errors in settings. Their text is short, printable and free of passwords, whatever the input.
 
 use std::fmt::Display;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use jetwake_net::internals::redact_urls;
+use jetwake::config::ConfigError;
 use thiserror::Error;
 
 use crate::text::printable;
@@ -25,18 +25,18 @@ pub enum SettingsError {
         /// The I/O error.
         why: std::io::Error,
     },
-    /// The file is not the TOML or JSON that was expected.
-    #[error("config file {}: {}", sanitize(.path.display()), .why.message())]
+    /// The file's syntax or one of its fields is invalid.
+    #[error("config file {}: {why}", sanitize(.path.display()))]
     File {
         /// The file.
         path: PathBuf,
-        /// The position and the cause.
-        why: toml::de::Error,
+        /// The position or the field, and the cause.
+        why: String,
     },
-    /// A field is missing or invalid.
+    /// A setting that comes from no file is missing or invalid.
     #[error("{field}: {why}")]
     Field {
-        /// The field's name in the file.
+        /// The field's name.
         field: String,
         /// The value found and the value expected.
         why: String,
@@ -49,8 +49,26 @@ impl SettingsError {
     }
 
     pub(super) fn file(path: impl Into<PathBuf>, why: impl Display) -> Self {
-        Self::File { path: path.into(), why: serde::de::Error::custom(sanitize(why)) }
+        Self::File { path: path.into(), why: sanitize(why) }
     }
+
+    /// Adds the file to an error that names only a field.
+    pub(super) fn in_file(self, path: &Path) -> Self {
+        match self {
+            Self::Field { .. } => Self::File { path: path.into(), why: self.to_string() },
+            Self::File { .. } | Self::Unreadable { .. } => self,
+        }
+    }
+}
+
+impl From<ConfigError> for SettingsError {
+    fn from(ConfigError { field, why }: ConfigError) -> Self {
+        Self::field(field, why)
+    }
+}
+
+pub(super) fn invalid(field: impl Display, why: impl Display) -> ConfigError {
+    ConfigError { field: field.to_string(), why: why.to_string() }
 }
 
 pub(super) fn invalid_field<T>(field: impl Display, why: impl Display) -> Result<T, SettingsError> {

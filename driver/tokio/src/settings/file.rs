@@ -1,190 +1,250 @@
-//! Reads a settings file in TOML, or a stream's configuration in NATS's JSON.
+//! Reads the keys of a settings file into a [`ServerConfig`].
 
-use std::fmt::Display;
-use std::ops::Range;
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use serde_json::Value;
-use toml::Spanned;
-use toml::de::{DeArray, DeTable, DeValue, Deserializer, ValueDeserializer};
+use toml::de::{DeTable, DeValue};
 
+use super::check::{check, required};
+use super::document::{Document, Item, Root, string_to_list, string_to_list_in};
+use super::limits::{set_limit, set_timer};
+use super::paths::resolve_path;
 use super::stream::{Stream, toml_keys};
-use super::{JetStream, RawSettings, SettingsError, invalid_field, resolve_path};
-use crate::disk::KeySources;
+use super::{JetStream, ServerConfig, SettingsError, Span, groups, invalid_field};
+use crate::disk::{DiskError, Encryption, KeySources};
 use crate::text::read_file;
+use crate::transport::PeerTransport;
 use crate::transport::nats::NatsAccess;
+use crate::transport::tls::TlsFiles;
 
 const NO_LEAF_MODE: &str = "the leaf mode was removed: run `jetwake serve` or `jetwake_serve::Server` as a \
                             leaf node of the NATS server, as docs/procedures/from-node.md describes";
 
-/// The contents of a settings file, before validation.
-#[derive(Default)]
-pub(super) struct SettingsFile {
-    /// All keys that have no field of their own here.
-    pub(super) raw: RawSettings,
-    pub(super) streams: Vec<Stream>,
-    pub(super) http: Option<String>,
-    pub(super) jetstream: Option<JetStream>,
-    pub(super) nats_system: Option<NatsAccess>,
-    pub(super) encryption: Option<KeySources>,
+/// The values of the key `transport`.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum TransportName {
+    #[default]
+    Tcp,
+    #[cfg(feature = "nats")]
+    Nats,
 }
 
-impl SettingsFile {
-    /// Reads a file. Relative paths in it start at its directory.
-    pub(super) fn read(path: &Path) -> Result<Self, SettingsError> {
-        Toml { path, base: path.parent().unwrap_or(Path::new("")), text: &read_text(path)? }.parse()
-    }
-}
-
-/// Reads the JSON that `nats stream add --output` writes.
-fn read_stream(path: &Path) -> Result<Stream, SettingsError> {
-    Stream::from_json(path, &read_text(path)?)
+/// Reads and validates a file.
+pub(super) fn read(path: &Path) -> Result<ServerConfig, SettingsError> {
+    let document = Document { path, text: &read_text(path)? };
+    let base = path.parent().unwrap_or(Path::new(""));
+    Reader { document, root: document.parse()?, base }.read()
 }
 
 fn read_text(path: &Path) -> Result<String, SettingsError> {
     read_file(path).map_err(|why| SettingsError::Unreadable { path: path.to_owned(), why })
 }
 
-/// A TOML document. Its errors give line and column but never the line, which may hold a password.
-struct Toml<'a> {
-    path: &'a Path,
-    /// The directory at which relative paths start.
-    base: &'a Path,
-    text: &'a str,
+/// Reads the keys of a data directory.
+///
+/// # Errors
+/// [`SettingsError`] names the file or the variable.
+pub fn read_keys(keys: &KeySources) -> Result<Encryption, SettingsError> {
+    keys.read().map_err(|error| match error {
+        DiskError::Key { origin, why } => SettingsError::field(origin, why),
+        other => SettingsError::field("encryption", other),
+    })
 }
 
-impl Toml<'_> {
-    fn parse(&self) -> Result<SettingsFile, SettingsError> {
-        let mut document = DeTable::parse(self.text).map_err(|error| self.invalid(error))?;
-        let (root, mut file) = (document.get_mut(), SettingsFile::default());
-        if root.contains_key("nats_leaf") {
+struct Reader<'a> {
+    document: Document<'a>,
+    root: Root<'a>,
+    /// The directory at which relative paths start.
+    base: &'a Path,
+}
+
+impl<'a> Reader<'a> {
+    fn read(mut self) -> Result<ServerConfig, SettingsError> {
+        if self.root.has("nats_leaf") {
             return invalid_field("nats_leaf", NO_LEAF_MODE);
         }
-        file.http = root.remove("http").map(|value| self.value(value)).transpose()?;
-        let streams = root.remove("stream").map(|value| self.streams(value)).transpose()?;
-        let lists =
-            ["nats", "nats_clients", "nats_system", "jetstream"].map(|name| (name, "servers"));
-        for (section, key) in lists.into_iter().chain([("jetstream", "tags")]) {
-            if let Some(DeValue::Table(table)) = root.get_mut(section).map(Spanned::get_mut)
-                && let Some(list) = table.get_mut(key)
-            {
-                string_to_list(list);
-            }
+        // A misspelt key is reported as unknown, not as missing, so these are required last.
+        let name = self.root.get("name")?;
+        let listen = self.root.get("listen")?;
+        let dir = self.root.get("dir")?;
+        let mut config = ServerConfig::new("", "", "");
+        self.root.set("cluster", &mut config.cluster)?;
+        self.root.set("http", &mut config.http)?;
+        self.root.set("peers", &mut config.peers)?;
+        self.root.set("insecure_plaintext", &mut config.insecure_plaintext)?;
+        self.root.set("seed", &mut config.seed)?;
+        config.tls = self.tls()?;
+        config.transport = self.transport()?;
+        config.jetstream = self.jetstream()?;
+        config.nats_system = self.system_login()?;
+        config.encryption = self.encryption()?;
+        self.timers_and_limits(&mut config)?;
+        let streams = self.streams()?;
+        #[cfg(feature = "nats")]
+        let clients = self.nats_section("nats_clients")?;
+        self.root.finish()?;
+        let ServerConfig { name, listen, dir, .. } = required(name, listen, dir)?;
+        let dir = resolve_path("dir", self.base, &dir)?;
+
+        let mut config = ServerConfig { name, listen, dir, ..config }.without_own_address();
+        check(&config)?;
+        config.groups = groups::groups(&streams, &config)?;
+        #[cfg(feature = "nats")]
+        if let Some(access) = clients {
+            config.nats_clients = Some(super::nats_clients::service(access, &streams, &config)?);
         }
-        let jetstream = root.remove("jetstream").map(|value| self.jetstream(value)).transpose()?;
-        file.nats_system =
-            root.remove("nats_system").map(|value| self.access(value)).transpose()?;
-        file.encryption = root.remove("encryption").map(|value| self.value(value)).transpose()?;
-        file.raw = RawSettings::deserialize(Deserializer::from(document))
-            .map_err(|error| self.invalid(error))?;
-        (file.streams, file.jetstream) = (streams.unwrap_or_default(), jetstream.flatten());
-        file.resolve_paths(self.base)?;
-        Ok(file)
+        if let Some(jetstream) = &config.jetstream {
+            jetstream.group(&config)?;
+        }
+        Ok(config)
+    }
+
+    fn resolve(&self, field: &str, path: &mut PathBuf) -> Result<(), SettingsError> {
+        *path = resolve_path(field, self.base, path)?;
+        Ok(())
+    }
+
+    fn tls(&mut self) -> Result<Option<TlsFiles>, SettingsError> {
+        let Some(mut tls) = self.root.get::<TlsFiles>("tls")? else { return Ok(None) };
+        self.resolve("tls.ca", &mut tls.ca)?;
+        self.resolve("tls.certificate", &mut tls.certificate)?;
+        self.resolve("tls.key", &mut tls.key)?;
+        Ok(Some(tls))
+    }
+
+    fn encryption(&mut self) -> Result<Option<Encryption>, SettingsError> {
+        let Some(mut keys) = self.root.get::<KeySources>("encryption")? else { return Ok(None) };
+        for file in keys.key_file.iter_mut().chain(&mut keys.previous_key_file) {
+            self.resolve("encryption", file)?;
+        }
+        read_keys(&keys).map(Some)
+    }
+
+    /// Reads `transport` and `[nats]`, which must agree.
+    fn transport(&mut self) -> Result<PeerTransport, SettingsError> {
+        let name: TransportName = self.root.get("transport")?.unwrap_or_default();
+        let access = if cfg!(feature = "nats") { self.nats_section("nats")? } else { None };
+        match (name, access) {
+            (TransportName::Tcp, None) => Ok(PeerTransport::Direct),
+            (TransportName::Tcp, Some(_)) => {
+                invalid_field("nats", "found a NATS server, but transport is not \"nats\"")
+            }
+            #[cfg(feature = "nats")]
+            (TransportName::Nats, Some(access)) if !access.servers.is_empty() => {
+                Ok(PeerTransport::Nats(Box::new(access)))
+            }
+            #[cfg(feature = "nats")]
+            (TransportName::Nats, _) => invalid_field(
+                "nats.servers",
+                "missing, expected URLs such as \"nats://127.0.0.1:4222\"",
+            ),
+        }
+    }
+
+    fn nats_section(&mut self, key: &'static str) -> Result<Option<NatsAccess>, SettingsError> {
+        self.root.item(key).map(|section| self.access(key, section)).transpose()
+    }
+
+    /// Reads a URL, a list of URLs or a section.
+    fn system_login(&mut self) -> Result<Option<NatsAccess>, SettingsError> {
+        const KEY: &str = "nats_system";
+        let Some(mut item) = self.root.item(KEY) else { return Ok(None) };
+        string_to_list(&mut item);
+        if item.get_ref().is_array() {
+            let servers = self.document.value(KEY, item)?;
+            return Ok(Some(NatsAccess { servers, ..NatsAccess::default() }));
+        }
+        self.access(KEY, item).map(Some)
+    }
+
+    fn access(&self, key: &str, mut section: Item<'a>) -> Result<NatsAccess, SettingsError> {
+        string_to_list_in(&mut section, "servers");
+        let mut access: NatsAccess = self.document.value(key, section)?;
+        for path in access.paths() {
+            self.resolve(key, path)?;
+        }
+        Ok(access)
     }
 
     /// Reads `true`, `false` or a section.
-    fn jetstream(&self, value: Spanned<DeValue<'_>>) -> Result<Option<JetStream>, SettingsError> {
-        match value.get_ref() {
+    fn jetstream(&mut self) -> Result<Option<JetStream>, SettingsError> {
+        let Some(mut item) = self.root.item("jetstream") else { return Ok(None) };
+        string_to_list_in(&mut item, "servers");
+        string_to_list_in(&mut item, "tags");
+        match item.get_ref() {
             DeValue::Boolean(enabled) => Ok(enabled.then(JetStream::default)),
             DeValue::Table(table) if table.contains_key("accounts") => {
                 invalid_field("jetstream.accounts", NO_LEAF_MODE)
             }
-            DeValue::Table(_) => self.value(value).map(Some),
-            _ => Err(self.at(value.span(), "jetstream: expected true, false or a section")),
-        }
-    }
-
-    /// Reads a URL, a list of URLs or a section.
-    fn access(&self, mut value: Spanned<DeValue<'_>>) -> Result<NatsAccess, SettingsError> {
-        string_to_list(&mut value);
-        match value.get_ref() {
-            DeValue::Array(_) => {
-                Ok(NatsAccess { servers: self.value(value)?, ..Default::default() })
+            DeValue::Table(_) => self.document.value("jetstream", item).map(Some),
+            _ => {
+                let why = "jetstream: expected true, false or a section";
+                Err(self.document.error_at(item.span(), why))
             }
-            _ => self.value(value),
         }
     }
 
-    fn streams(&self, value: Spanned<DeValue<'_>>) -> Result<Vec<Stream>, SettingsError> {
-        let span = value.span();
-        let expected = || self.at(span.clone(), "stream: expected [[stream]] sections");
-        let DeValue::Array(tables) = value.into_inner() else { return Err(expected()) };
-        let stream = |(place, table): (usize, Spanned<DeValue<'_>>)| match table.into_inner() {
+    fn timers_and_limits(&mut self, config: &mut ServerConfig) -> Result<(), SettingsError> {
+        let timers: BTreeMap<String, Span> = self.root.get("timers")?.unwrap_or_default();
+        for (name, span) in timers {
+            set_timer(&mut config.timers, &name, span)?;
+        }
+        let limits: BTreeMap<String, Value> = self.root.get("limits")?.unwrap_or_default();
+        for (name, value) in limits {
+            set_limit(&mut config.limits, &name, &value)?;
+        }
+        Ok(())
+    }
+
+    fn streams(&mut self) -> Result<Vec<Stream>, SettingsError> {
+        let Some(item) = self.root.item("stream") else { return Ok(Vec::new()) };
+        let span = item.span();
+        let expected =
+            || self.document.error_at(span.clone(), "stream: expected [[stream]] sections");
+        let DeValue::Array(sections) = item.into_inner() else { return Err(expected()) };
+        let stream = |(place, section): (usize, Item<'a>)| match section.into_inner() {
             DeValue::Table(table) => self.stream(place, table),
             _ => Err(expected()),
         };
-        tables.into_iter().enumerate().map(stream).collect()
+        sections.into_iter().enumerate().map(stream).collect()
     }
 
-    fn stream(&self, place: usize, mut table: DeTable<'_>) -> Result<Stream, SettingsError> {
+    fn stream(&self, place: usize, mut table: DeTable<'a>) -> Result<Stream, SettingsError> {
         let prefix = format!("stream[{place}].");
         let mut stream = match table.remove("file") {
-            Some(file) => {
-                let file: String = self.value(file)?;
-                read_stream(&resolve_path(&format!("{prefix}file"), self.base, file.as_ref())?)?
+            Some(item) => {
+                let field = format!("{prefix}file");
+                let mut path: PathBuf = self.document.value(&field, item)?;
+                self.resolve(&field, &mut path)?;
+                Stream::from_json(&path, &read_text(&path)?)?
             }
             None => Stream::default(),
         };
-        for (key, mut value) in table {
-            let (span, key) = (key.span(), key.into_inner());
+        for (key, mut item) in table {
+            let span = key.span();
+            let key = key.into_inner();
+            let field = format!("{prefix}{key}");
+            let invalid =
+                |why: String| self.document.error_at(span.clone(), format!("{field}: {why}"));
             if !toml_keys().any(|known| known == key) {
                 let known = toml_keys().collect::<Vec<_>>().join(", ");
-                let why = format!("{prefix}{key}: unknown field, expected one of {known}");
-                return Err(self.at(span, why));
+                return Err(invalid(format!("unknown field, expected one of {known}")));
             }
             match &*key {
-                "joins" => stream.joins = self.value(value)?,
+                "joins" => stream.joins = self.document.value(&field, item)?,
                 "servers" => {
-                    string_to_list(&mut value);
-                    stream.servers = self.value(value)?;
+                    string_to_list(&mut item);
+                    stream.servers = self.document.value(&field, item)?;
                 }
                 _ => stream
-                    .set_from_toml(&key, self.value::<Value>(value)?)
-                    .map_err(|why| self.at(span, format!("{prefix}{key}: {why}")))?,
+                    .set_from_toml(&key, self.document.value(&field, item)?)
+                    .map_err(invalid)?,
             }
         }
         stream.prefix = prefix;
         Ok(stream)
-    }
-
-    fn value<'de, T: Deserialize<'de>>(
-        &self,
-        value: Spanned<DeValue<'de>>,
-    ) -> Result<T, SettingsError> {
-        T::deserialize(ValueDeserializer::from(value)).map_err(|error| self.invalid(error))
-    }
-
-    fn invalid(&self, mut error: toml::de::Error) -> SettingsError {
-        // Without its input, the error prints the key in place of the source line.
-        error.set_input(None);
-        let text = error.to_string();
-        let key = text.strip_prefix(error.message()).unwrap_or_default().trim();
-        let why = format!("{} {key}", without_value(error.message()));
-        self.at(error.span().unwrap_or_default(), why.trim_end())
-    }
-
-    fn at(&self, span: Range<usize>, why: impl Display) -> SettingsError {
-        let before = self.text.get(..span.start).unwrap_or(self.text);
-        let line = before.matches('\n').count() + 1;
-        let column = before.chars().rev().take_while(|character| *character != '\n').count() + 1;
-        let why = format!("TOML parse error at line {line}, column {column}: {why}");
-        SettingsError::file(self.path, why)
-    }
-}
-
-/// Removes the value from serde's "invalid type: integer `1234`, expected a string": it may be a
-/// password without quotes.
-fn without_value(message: &str) -> String {
-    let parts = message.rsplit_once(", expected ").filter(|_| message.starts_with("invalid type"));
-    let Some((found, expected)) = parts else { return message.to_owned() };
-    let found = found.split(['`', '"']).next().unwrap_or_default().trim_end();
-    format!("{found}, expected {expected}")
-}
-
-/// Turns a string into a list of that string.
-fn string_to_list(value: &mut Spanned<DeValue<'_>>) {
-    if value.get_ref().is_str() {
-        *value.get_mut() = DeValue::Array(DeArray::from_iter([value.clone()]));
     }
 }

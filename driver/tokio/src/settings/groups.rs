@@ -6,12 +6,12 @@ use jetwake::subject::{collide, is_valid_filter};
 use jetwake::wire::StreamConfig;
 
 use super::stream::Stream;
-use super::{Settings, SettingsError};
+use super::{ServerConfig, SettingsError};
 
 /// The groups of the streams that this node stores or waits to join.
 pub(super) fn groups(
     streams: &[Stream],
-    settings: &Settings,
+    settings: &ServerConfig,
 ) -> Result<Vec<GroupConfig>, SettingsError> {
     check_distinct(streams)?;
     let mut servers: Vec<String> = settings.peers.keys().chain([&settings.name]).cloned().collect();

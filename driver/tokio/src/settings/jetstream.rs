@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 
 use jetwake::config::{ConfigError, ConsumerBounds, GroupConfig, GroupKind, MetaConfig};
 use jetwake::ids::GroupName;
+use jetwake::options::{AccountQuota, Quotas};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
+use super::check::check_text;
+use super::error::invalid;
 use super::groups::split_list;
-use super::{Account, Settings, check_text, units};
+use super::{ServerConfig, Span, units};
 use crate::transport::PeerTransport;
 
 /// The name of the meta group, as in nats-server.
@@ -51,13 +54,9 @@ pub struct JetStream {
     /// Maximum consumers of a stream if no other limit applies; zero means unlimited.
     pub default_max_consumers: u32,
     /// Maximum `duplicate_window` of a stream.
-    pub duplicate_window: Option<super::Span>,
+    pub duplicate_window: Option<Span>,
     /// Whether all ack and flow control subjects name the domain and the account.
     pub js_ack_fc_v2: bool,
-    /// The accounts that `jetwake-serve` has besides the global one, by name. No key of a file sets them.
-    #[doc(hidden)]
-    #[serde(skip)]
-    pub accounts: BTreeMap<String, Account>,
 }
 
 fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
@@ -67,15 +66,11 @@ fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Er
 }
 
 impl JetStream {
-    /// Validates the settings, and builds the meta group's configuration. A server that `forms` its
-    /// cluster learns the members later.
-    pub(crate) fn group(
-        &self,
-        settings: &Settings,
-        forms: bool,
-    ) -> Result<GroupConfig, ConfigError> {
+    /// Validates the settings, and builds the meta group's configuration. A server with routes learns the
+    /// members later.
+    pub(crate) fn group(&self, settings: &ServerConfig) -> Result<GroupConfig, ConfigError> {
         self.check_tags()?;
-        check_transport(&settings.way)?;
+        check_transport(&settings.transport)?;
         let consumers = ConsumerBounds {
             max_ack_pending: self.max_ack_pending.into(),
             max_request_batch: self.max_request_batch.into(),
@@ -88,11 +83,11 @@ impl JetStream {
             consumers,
         });
         let name = GroupName::new(META_GROUP).map_err(|why| invalid("jetstream", why))?;
-        let members = if forms { Vec::new() } else { self.members(settings)? };
+        let members = if settings.routing.is_some() { Vec::new() } else { self.members(settings)? };
         Ok(GroupConfig { name, members, kind })
     }
 
-    fn members(&self, settings: &Settings) -> Result<Vec<String>, ConfigError> {
+    fn members(&self, settings: &ServerConfig) -> Result<Vec<String>, ConfigError> {
         let own = &settings.name;
         let mut members: Vec<_> = self.servers.iter().flat_map(|list| split_list(list)).collect();
         if members.is_empty() {
@@ -118,13 +113,10 @@ impl JetStream {
             let why = format!("found {} tags, expected at most {MAX_TAGS}", self.tags.len());
             return Err(invalid("jetstream.tags", why));
         }
-        let tags = self.tags.iter().map(|tag| ("jetstream.tags", tag));
-        for (field, text) in tags.chain([("jetstream.unique_tag", &self.unique_tag)]) {
-            if let Err(super::SettingsError::Field { field, why }) = check_text(field, text) {
-                return Err(ConfigError { field, why });
-            }
+        for tag in &self.tags {
+            check_text("jetstream.tags", tag)?;
         }
-        Ok(())
+        check_text("jetstream.unique_tag", &self.unique_tag)
     }
 }
 
@@ -140,6 +132,11 @@ fn check_transport(transport: &PeerTransport) -> Result<(), ConfigError> {
     }
 }
 
-fn invalid(field: &str, why: impl ToString) -> ConfigError {
-    ConfigError { field: field.into(), why: why.to_string() }
+/// The limits on the streams of all accounts, with those of single `accounts`.
+pub fn quotas(jetstream: &JetStream, accounts: BTreeMap<String, AccountQuota>) -> Quotas {
+    let mut quotas = Quotas::default();
+    quotas.duplicate_window = jetstream.duplicate_window.map(|span| span.0).unwrap_or_default();
+    quotas.default_max_consumers = jetstream.default_max_consumers;
+    quotas.accounts = accounts;
+    quotas
 }

@@ -1,13 +1,11 @@
-//! Parses the core's timers and limits, by field name.
-
-use std::collections::BTreeMap;
-use std::time::Duration;
+//! Sets the core's timers and limits, by field name.
 
 use jetwake::limits::{Limits, Timers};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value, json};
 
-use super::{SettingsError, Span, invalid_field, units};
+use super::{SettingsError, Span, units};
 
 /// The limits that count items. The other numeric limits are sizes in bytes.
 const COUNTS: [&str; 18] = [
@@ -34,63 +32,38 @@ const COUNTS: [&str; 18] = [
 /// The limits that accept -1 for no limit. They limit disk space; the others protect memory.
 const OPTIONAL: [&str; 3] = ["account_bytes", "stored_bytes", "snapshot_file"];
 
-pub(super) fn timers(raw: &BTreeMap<String, Span>) -> Result<Timers, SettingsError> {
-    let mut timers = Timers::default();
-    for (name, Span(value)) in raw {
-        let field = match name.as_str() {
-            "election_min" => &mut timers.election_min,
-            "election_max" => &mut timers.election_max,
-            "heartbeat" => &mut timers.heartbeat,
-            "lost_quorum" => &mut timers.lost_quorum,
-            "log_catchup_stall" => &mut timers.log_catchup_stall,
-            "catchup_start" => &mut timers.catchup_start,
-            "catchup_silence" => &mut timers.catchup_silence,
-            "catchup_retry" => &mut timers.catchup_retry,
-            "comparison_rest" => &mut timers.comparison_rest,
-            "comparison_turn" => &mut timers.comparison_turn,
-            _ => {
-                return invalid_field(
-                    format!("timers.{name}"),
-                    "unknown, expected election_min, election_max, heartbeat, lost_quorum, \
-                     log_catchup_stall, catchup_start, catchup_silence, catchup_retry, \
-                     comparison_rest or comparison_turn",
-                );
-            }
-        };
-        *field = *value;
-    }
-    let ordered = Duration::ZERO < timers.heartbeat
-        && timers.heartbeat < timers.election_min
-        && timers.election_min < timers.election_max;
-    if ordered {
-        Ok(timers)
-    } else {
-        let Timers { heartbeat, election_min, election_max, .. } = timers;
-        invalid_field(
-            "timers",
-            format!(
-                "found heartbeat {heartbeat:?}, election_min {election_min:?}, election_max \
-                 {election_max:?}, expected each to be longer than the one before"
-            ),
-        )
-    }
+/// Sets the timer of this name.
+///
+/// # Errors
+/// There is no such timer.
+pub fn set_timer(timers: &mut Timers, name: &str, Span(value): Span) -> Result<(), SettingsError> {
+    set_field(timers, name, |_| Ok(json!(value)))
+        .map_err(|why| SettingsError::field(format!("timers.{name}"), why))
 }
 
-pub(super) fn limits(raw: toml::Table) -> Result<Limits, SettingsError> {
-    let mut limits = json!(Limits::default());
-    let mut parsed = Limits::default();
-    for (name, value) in raw {
-        let error = |why: String| SettingsError::field(format!("limits.{name}"), why);
-        let Some(slot) = limits.get_mut(&name) else {
-            let names = limits.as_object().into_iter().flat_map(|limits| limits.keys().cloned());
-            let names: Vec<_> = names.collect();
-            return Err(error(format!("unknown, expected one of {}", names.join(", "))));
-        };
-        *slot = limit(&name, &json!(value), slot.is_object()).map_err(error)?;
-        // After each limit, so that a value out of range is reported by name.
-        parsed = Limits::deserialize(&limits).map_err(|why| error(why.to_string()))?;
-    }
-    Ok(parsed)
+/// Sets the limit of this name to a number, or to a text with a unit.
+///
+/// # Errors
+/// There is no such limit, or it cannot have that value.
+pub fn set_limit(limits: &mut Limits, name: &str, value: &Value) -> Result<(), SettingsError> {
+    set_field(limits, name, |current| limit(name, value, current.is_object()))
+        .map_err(|why| SettingsError::field(format!("limits.{name}"), why))
+}
+
+/// Replaces a field in the serialized form of a struct, so that only the struct lists its fields.
+fn set_field<T: Serialize + DeserializeOwned>(
+    target: &mut T,
+    name: &str,
+    replace: impl FnOnce(&Value) -> Result<Value, String>,
+) -> Result<(), String> {
+    let mut fields = json!(target);
+    let Some(field) = fields.get_mut(name) else {
+        let names: Vec<_> = fields.as_object().into_iter().flat_map(Map::keys).cloned().collect();
+        return Err(format!("unknown, expected one of {}", names.join(", ")));
+    };
+    *field = replace(field)?;
+    *target = T::deserialize(&fields).map_err(|why| why.to_string())?;
+    Ok(())
 }
 
 /// Converts a limit with its unit to the form that the core deserializes.

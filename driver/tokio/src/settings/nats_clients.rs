@@ -4,7 +4,8 @@ use jetwake::config::{GroupConfig, GroupKind};
 use jetwake::subject::collide;
 use jetwake::wire::StreamConfig;
 
-use super::{Settings, SettingsError, Stream, invalid_field};
+use super::stream::Stream;
+use super::{ServerConfig, SettingsError, invalid_field};
 use crate::transport::PeerTransport;
 use crate::transport::nats::{NatsAccess, ServedStream, Service};
 
@@ -17,7 +18,7 @@ const RESERVED: [&str; 5] = ["$JS.>", "$JSC.>", "$NRG.>", "$SYS.>", "_INBOX.>"];
 pub(super) fn service(
     access: NatsAccess,
     all: &[Stream],
-    settings: &Settings,
+    settings: &ServerConfig,
 ) -> Result<Service, SettingsError> {
     if access.servers.is_empty() {
         return invalid_field(
@@ -31,7 +32,7 @@ pub(super) fn service(
             "not supported: client subjects have no prefix",
         );
     }
-    let peer_subjects = match &settings.way {
+    let peer_subjects = match &settings.transport {
         PeerTransport::Nats(peers) => peers.prefix.as_ref().map(|prefix| format!("{prefix}.>")),
         _ => None,
     };
@@ -56,62 +57,4 @@ pub(super) fn service(
     // Stream lists are sorted by name, and are the same on every server.
     streams.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(Service { access, streams, api: true })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::RawSettings;
-    use super::*;
-
-    const FILE: &str = "name = 'n1'\nlisten = ':1'\ndir = 'd'\ninsecure_plaintext = true\n\
-        peers = { n2 = 'a:1' }\nnats_clients = { servers = ['nats://here'] }\n";
-
-    fn service(streams: &str) -> Result<Service, String> {
-        let raw: RawSettings = toml::from_str(&format!("{FILE}stream = [{streams}]\n"))
-            .map_err(|error| error.to_string())?;
-        let settings = Settings::try_from(raw).map_err(|error| error.to_string())?;
-        Ok(settings.nats_clients.expect("clients are served"))
-    }
-
-    #[test]
-    fn streams_without_a_local_replica_are_served_too() {
-        let both = "{ name = 'A', subjects = ['a'], servers = ['n2'] }, \
-                    { name = 'B', subjects = ['b.>'] }";
-        let streams = service(both).expect("valid").streams;
-        let named: Vec<_> = streams.iter().map(|one| (&one.name[..], one.kept)).collect();
-        assert_eq!(named, [("A", false), ("B", true)]);
-    }
-
-    #[test]
-    fn a_stream_cannot_capture_reserved_subjects() {
-        for subject in [">", "*.API.>", "$NRG.x", "_INBOX.>"] {
-            let error = service(&format!("{{ name = 'A', subjects = ['{subject}'] }}"));
-            let error = error.expect_err(subject);
-            assert!(error.contains("stream A.subjects: "), "{error}");
-        }
-        let prefixed = "{ name = 'A', subjects = ['a.>'] }]\ntransport = 'nats'\n\
-                        nats = { servers = ['nats://here'], prefix = 'a' }\npeers2 = [";
-        let raw = format!("{FILE}stream = [{prefixed}]\n").replace("peers2 = []\n", "");
-        let raw: RawSettings = toml::from_str(&raw).expect("valid TOML");
-        let error = Settings::try_from(raw).expect_err("its peers are there").to_string();
-        assert!(error.contains("overlaps the reserved subjects \"a.>\""), "{error}");
-    }
-
-    #[test]
-    fn the_domain_of_the_clients_is_that_of_the_streams() {
-        let file = FILE.replace("['nats://here']", "['nats://here'], domain = 'hub'");
-        let raw = format!("{file}stream = [{{ name = 'A', subjects = ['a'] }}]");
-        let raw: RawSettings = toml::from_str(&raw).expect("valid TOML");
-        let settings = Settings::try_from(raw).expect("valid");
-        assert_eq!(settings.config(1).domain, "hub");
-    }
-
-    #[test]
-    fn clients_are_served_without_a_prefix() {
-        let file = FILE.replace("['nats://here']", "['nats://here'], prefix = 'p'");
-        let raw = format!("{file}stream = [{{ name = 'A', subjects = ['a'] }}]");
-        let raw: RawSettings = toml::from_str(&raw).expect("valid TOML");
-        let error = Settings::try_from(raw).expect_err("a prefix").to_string();
-        assert!(error.contains("nats_clients.prefix"), "{error}");
-    }
 }

@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{SettingsError, SettingsFile, check_text, invalid_field};
+use super::check::check_text;
+use super::{SettingsError, invalid_field};
 use crate::LOG;
 
 /// Resolves the value of a field to a path. A leading `~` is the home directory, and a relative
@@ -25,36 +26,5 @@ pub fn resolve_path(field: &str, base: &Path, path: &Path) -> Result<PathBuf, Se
     match std::env::home_dir() {
         Some(home) => Ok(home.join(rest)),
         None => invalid_field(field, "cannot expand \"~\": HOME is not set"),
-    }
-}
-
-impl SettingsFile {
-    /// Applies [`resolve_path`] to every path.
-    pub(super) fn resolve_paths(&mut self, base: &Path) -> Result<(), SettingsError> {
-        let mut paths = Vec::from_iter(self.raw.dir.as_mut().map(|dir| ("dir", dir)));
-        if let Some(tls) = &mut self.raw.tls {
-            let (ca, certificate, key) = (&mut tls.ca, &mut tls.certificate, &mut tls.key);
-            paths.extend([("tls.ca", ca), ("tls.certificate", certificate), ("tls.key", key)]);
-        }
-        if let Some(keys) = &mut self.encryption {
-            let files = keys.key_file.iter_mut().chain(&mut keys.previous_key_file);
-            paths.extend(files.map(|file| ("encryption", file)));
-        }
-        let connections = [
-            #[cfg(feature = "nats")]
-            ("nats", &mut self.raw.nats),
-            #[cfg(feature = "nats")]
-            ("nats_clients", &mut self.raw.nats_clients),
-            ("nats_system", &mut self.nats_system),
-        ];
-        for (field, access) in connections {
-            paths.extend(
-                access.iter_mut().flat_map(|access| access.paths()).map(|path| (field, path)),
-            );
-        }
-        for (field, path) in paths {
-            *path = resolve_path(field, base, path)?;
-        }
-        Ok(())
     }
 }

@@ -1,15 +1,14 @@
-//! The options of one stream. TOML, JSON files and [`RawStream`] all become options in NATS's JSON,
-//! which are validated in one place.
+//! The options of one stream. TOML and JSON files both become options in NATS's JSON, which
+//! are validated in one place.
 
 use std::path::Path;
 
 use jetwake::api::{check_stream, check_update};
 use jetwake::internals::stream::check_config;
-use jetwake::wire::{StreamConfig, SubjectTransform};
-use serde::Deserialize;
+use jetwake::wire::StreamConfig;
 use serde_json::{Map, Value, json};
 
-use super::{RawSettings, SettingsError, Span, units};
+use super::{SettingsError, Span, units};
 use crate::LOG;
 
 type Options = Map<String, Value>;
@@ -77,38 +76,6 @@ fn kind(key: &str) -> Option<Kind> {
     OPTIONS.iter().find(|(name, _)| *name == key).map(|(_, kind)| *kind)
 }
 
-/// The basic options of one stream, before validation.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RawStream {
-    /// The stream's name.
-    pub name: String,
-    /// The subjects that the stream captures.
-    pub subjects: Vec<String>,
-    /// A transform applied to each message's subject before the message is stored.
-    pub subject_transform: Option<SubjectTransform>,
-    /// The time for which message IDs are remembered for deduplication.
-    pub duplicate_window: Option<Span>,
-    /// Maximum size of a message, in bytes.
-    pub max_msg_size: Option<i32>,
-    /// Maximum number of messages. At the limit, the oldest are removed.
-    pub max_msgs: Option<i64>,
-    /// Maximum total size of the messages, in bytes. At the limit, the oldest are removed.
-    pub max_bytes: Option<i64>,
-    /// Maximum number of messages per subject. At the limit, that subject's oldest are removed.
-    pub max_msgs_per_subject: Option<i64>,
-    /// Whether the stream accepts atomic batch publishes.
-    #[serde(default)]
-    pub allow_atomic: bool,
-    /// The initial members of the stream's group; all servers if empty.
-    #[serde(default)]
-    pub servers: Vec<String>,
-    /// Whether this server, which must not be in `servers`, waits to be added to the group
-    /// (`jetwake peer add`).
-    #[serde(default)]
-    pub joins: bool,
-}
-
 /// One stream with all its options, not yet validated.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Stream {
@@ -117,7 +84,7 @@ pub(super) struct Stream {
     /// The initial members; all servers if empty.
     pub(super) servers: Vec<String>,
     pub(super) joins: bool,
-    pub(super) options: Options,
+    options: Options,
     /// The `num_replicas` of a JSON file. It was chosen for another cluster, so it need not match.
     replicas_in_json: Option<i64>,
 }
@@ -259,33 +226,6 @@ impl Stream {
             );
         }
         Ok(members)
-    }
-
-    pub(super) fn take_all(raw: &mut RawSettings) -> Vec<Self> {
-        raw.streams.drain(..).enumerate().map(Self::from_raw).collect()
-    }
-
-    /// Converts a [`RawStream`], given its index in the list of streams.
-    pub(super) fn from_raw((place, raw): (usize, RawStream)) -> Self {
-        let options = [
-            ("name", json!(raw.name)),
-            ("subjects", json!(raw.subjects)),
-            ("subject_transform", json!(raw.subject_transform)),
-            ("duplicate_window", json!(raw.duplicate_window.map(nanoseconds))),
-            ("max_msg_size", json!(raw.max_msg_size)),
-            ("max_msgs", json!(raw.max_msgs)),
-            ("max_bytes", json!(raw.max_bytes)),
-            ("max_msgs_per_subject", json!(raw.max_msgs_per_subject)),
-            ("allow_atomic", json!(raw.allow_atomic)),
-        ];
-        let options = options.into_iter().filter(|(_, value)| !value.is_null());
-        Self {
-            prefix: format!("stream[{place}]."),
-            servers: raw.servers,
-            joins: raw.joins,
-            options: options.map(|(key, value)| (key.to_owned(), value)).collect(),
-            replicas_in_json: None,
-        }
     }
 }
 

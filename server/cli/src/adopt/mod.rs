@@ -24,11 +24,11 @@ use jetwake::subject::Subject;
 use jetwake::wire::{ClientInfo, StreamAssignment, WireError};
 use thiserror::Error;
 
-pub use servers::returned;
+pub(crate) use servers::returned;
 
 /// The replica to take over: a stream and a dead server.
 #[derive(Clone, Debug, Default)]
-pub struct AdoptTarget {
+pub(crate) struct AdoptTarget {
     /// The stream's name.
     pub stream: String,
     /// The stream's account. Needed only if several accounts have a stream of this name.
@@ -43,7 +43,7 @@ pub struct AdoptTarget {
 
 /// The configuration of the replica to take over.
 #[derive(Clone, Debug)]
-pub struct Role {
+pub(crate) struct Role {
     /// The group, with the names of its members.
     pub group: GroupConfig,
     /// The subject for the stream's catchup requests.
@@ -53,7 +53,7 @@ pub struct Role {
 /// The reason why a replica cannot be taken over.
 #[derive(Debug, Error)]
 #[non_exhaustive]
-pub enum AdoptError {
+pub(crate) enum AdoptError {
     /// The connection to the NATS server or a subscription ended.
     #[error("the NATS server: {0}")]
     Connection(String),
@@ -119,7 +119,7 @@ pub enum AdoptError {
 ///
 /// # Errors
 /// [`AdoptError`] if the lookup fails or the takeover is not possible.
-pub async fn role(client: &Client, target: &AdoptTarget) -> Result<Role, AdoptError> {
+pub(crate) async fn role(client: &Client, target: &AdoptTarget) -> Result<Role, AdoptError> {
     let servers::Cluster { alive, members } = servers::cluster(client).await?;
     if alive.contains(&target.server) {
         return Err(AdoptError::Alive(target.server.clone()));

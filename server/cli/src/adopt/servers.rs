@@ -108,7 +108,7 @@ pub(super) async fn cluster(client: &Client) -> Result<Cluster, AdoptError> {
 ///
 /// # Errors
 /// [`AdoptError::Connection`] if the connection or a subscription ends.
-pub async fn returned(
+pub(crate) async fn returned(
     client: &Client,
     server: &str,
     mut reads_binary: impl FnMut(PeerId, bool),

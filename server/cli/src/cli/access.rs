@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use crate::client::{Access, NodeAddress};
-use crate::settings::DEFAULT_CLUSTER;
+use jetwake_net::internals::Security;
 use crate::transport::tls::TlsFiles;
 use clap::Args;
-use jetwake_net::internals::Security;
+use jetwake_tokio::internals::DEFAULT_CLUSTER;
 
 use super::{Failure, flag_or_variable};
 

@@ -1,22 +1,22 @@
 //! `jetwake adopt`: stands in for a dead nats-server as a replica of one stream.
 
-use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use crate::adopt::{self, AdoptTarget, Role};
 use crate::nats_client;
-use crate::server::{Reloader, Server};
-use crate::settings::{RawSettings, ServerConfig, Settings, Span};
 use crate::transport::PeerTransport;
 use crate::transport::nats::{NatsAccess, ServedStream, Service};
 use anyhow::{Context, anyhow};
 use clap::Args;
 use jetwake::config::GroupKind;
+use jetwake_tokio::internals::{Extension, announcer, check, start_extended};
+use jetwake_tokio::server::{Reloader, Server};
+use jetwake_tokio::settings::{ServerConfig, SettingsError, Span};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::access::TlsArguments;
-use super::flags::{flag_path, timer};
+use super::flags::{flag_path, timer, timers};
 use super::nats_access::NatsArguments;
 use super::signals::stop_signal;
 use super::{Failure, block_on, print_stderr};
@@ -137,7 +137,6 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
     }
     target.resumes &= used;
     let access = arguments.nats.access();
-    let insecure_plaintext = arguments.tls.insecure_plaintext;
     let mut access = access.ok_or_else(|| Failure::Usage("expected --server URL".into()))?;
     for path in access.paths().chain(&mut arguments.clients_creds) {
         *path = flag_path("nats", path)?;
@@ -152,15 +151,11 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
                 ..access.clone()
             }
         });
-    let raw = RawSettings {
-        name: Some(target.server.clone()),
-        listen: Some(arguments.listen),
-        dir: Some(arguments.dir),
-        tls: arguments.tls.files()?,
-        insecure_plaintext,
-        timers: arguments.timers.into_iter().collect::<BTreeMap<_, _>>(),
-        ..RawSettings::default()
-    };
+    let mut config = ServerConfig::new(&target.server, arguments.listen, arguments.dir);
+    config.http = arguments.http;
+    config.insecure_plaintext = arguments.tls.insecure_plaintext;
+    config.tls = arguments.tls.files()?;
+    config.timers = timers(&arguments.timers)?;
     block_on(async {
         let hangup = signal(SignalKind::hangup())?;
         let client = nats_client::connect(&access, "jetwake adopt", |_| {}).await?;
@@ -170,17 +165,20 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
             "{}: group {} with members {members}, in place of {}",
             target.stream, role.group.name, target.server
         ));
-        let service = clients.map(|access| service(access, &role));
-        let mut settings = settings(raw, role, access)?;
-        settings.nats_clients = service;
-        settings.observes = !may_lead;
+        // The other members are nats-servers, whose names need not suit a certificate.
+        check(&config).map_err(SettingsError::from)?;
+        let others = role.group.members.iter().filter(|member| **member != config.name);
+        config.peers = others.map(|member| (member.clone(), String::new())).collect();
+        config.transport = PeerTransport::Nats(Box::new(access));
+        config.nats_clients = clients.map(|access| service(access, &role));
+        let catchups = [(role.group.name.clone(), role.sync)].into();
+        config.groups = vec![role.group];
+        let extension = Extension { catchups, observes: !may_lead, ..Extension::default() };
         let stop = stop_signal(until_stdin_closes)?;
-        let mut config = ServerConfig::from(settings);
-        config.http = arguments.http;
-        let Some(server) = start(&config).await? else { return Ok(()) };
+        let Some(server) = start(&config, extension).await? else { return Ok(()) };
         tokio::spawn(reload_on(hangup, server.reloader(), config));
         announce(&server)?;
-        let (mut returned, reads_binary) = (Ok(()), server.announcer());
+        let (mut returned, reads_binary) = (Ok(()), announcer(&server));
         let ended = async {
             tokio::select! {
                 () = stop => {}
@@ -196,10 +194,10 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
 }
 
 /// Starts the node. Returns `None` if SIGINT or SIGTERM arrives first.
-async fn start(config: &ServerConfig) -> Result<Option<Server>, Failure> {
+async fn start(config: &ServerConfig, extension: Extension<'_>) -> Result<Option<Server>, Failure> {
     let interrupted = stop_signal(false)?;
     tokio::select! {
-        server = Server::start_with(config, None) => Ok(Some(server?)),
+        server = start_extended(config, extension) => Ok(Some(server?)),
         () = interrupted => Ok(None),
     }
 }
@@ -244,14 +242,4 @@ fn service(access: NatsAccess, role: &Role) -> Service {
     let (name, subjects) = (stream.name.clone(), stream.subjects.clone());
     let streams = vec![ServedStream { name, subjects, kept: true }];
     Service { access, streams, api: false }
-}
-
-fn settings(raw: RawSettings, role: Role, access: NatsAccess) -> Result<Settings, Failure> {
-    let mut settings = raw.without_streams()?;
-    let members = role.group.members.iter().filter(|member| **member != settings.name);
-    settings.peers = members.map(|member| (member.clone(), String::new())).collect();
-    settings.way = PeerTransport::Nats(Box::new(access));
-    settings.catchups.insert(role.group.name.clone(), role.sync);
-    settings.groups = vec![role.group];
-    Ok(settings)
 }

@@ -7,7 +7,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 use clap::Args;
-use jetwake_disk::internals::check::{self, StreamReplica, check_encrypted};
+use jetwake_serve::Config;
+use jetwake_serve::internals::data_dir;
+use jetwake_disk::internals::check;
+use jetwake_disk::internals::check::{StreamReplica, check_encrypted};
 
 use self::backup::Backup;
 use super::Failure;
@@ -66,7 +69,7 @@ Examples:
 pub(super) fn run(arguments: &CheckArguments) -> Result<(), Failure> {
     let CheckArguments { dir, salvage, export, backup, to, discard, keys } = arguments;
     // After a swap, the operator knows only nats-server's store_dir.
-    let data = jetwake_serve::Config::in_directory(dir).data_dir().filter(|it| it.is_dir());
+    let data = data_dir(&Config::in_directory(dir)).filter(|it| it.is_dir());
     let dir = data.as_ref().unwrap_or(dir);
     let encryption = keys.sources().map(|sources| sources.read()).transpose()?;
     if let Some(group) = export {

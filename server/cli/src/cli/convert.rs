@@ -1,7 +1,8 @@
 //! `jetwake convert`: turns the streams of a settings file into ordinary streams.
 
 use anyhow::anyhow;
-use jetwake_serve::{Config, ConvertedStream, Server};
+use jetwake_serve::Config;
+use jetwake_serve::internals::{ConvertedStream, convert};
 
 use super::{Failure, block_on, heap};
 use crate::text::printable;
@@ -23,7 +24,7 @@ On the server n1 of three:
 
 pub(super) fn run(config: Config) -> Result<(), Failure> {
     heap::fit_to_budget(config.max_memory);
-    let streams = block_on(async { Ok(Server::convert(config).await?) })?;
+    let streams = block_on(async { Ok(convert(config).await?) })?;
     if streams.is_empty() {
         println!("found no stream to convert");
     }

@@ -5,11 +5,13 @@ use std::path::PathBuf;
 
 use clap::Args;
 use jetwake::DeclaredRestore;
+use jetwake_serve::Config;
+use jetwake_serve::internals::data_dir;
 use jetwake_tokio::disk::declare_restore;
+use jetwake_tokio::internals::Clock;
 
 use super::Failure;
 use super::keys::KeyArguments;
-use crate::clock::Clock;
 use crate::text::printable;
 
 /// Declare that data directories were restored from snapshots, before their servers start.
@@ -42,7 +44,7 @@ pub(super) fn run(
     let mut printed = Ok(());
     for dir in dirs {
         // After a swap, the operator knows only nats-server's store_dir.
-        let data = jetwake_serve::Config::in_directory(dir).data_dir().filter(|data| data.is_dir());
+        let data = data_dir(&Config::in_directory(dir)).filter(|data| data.is_dir());
         let replicas =
             declare_restore(data.as_ref().unwrap_or(dir), declaration, encryption.as_ref())?;
         let line = format!("{} is marked as restored, with {replicas} replica(s)", dir.display());

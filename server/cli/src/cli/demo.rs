@@ -3,10 +3,10 @@
 use std::io::Write;
 use std::path::PathBuf;
 
-use crate::clock::Clock;
 use crate::demo::{self, Ending, FEWEST_MESSAGES, LARGEST_PAYLOAD, MOST_MESSAGES, Options, Source};
 use anyhow::{Context, anyhow};
 use clap::Args;
+use jetwake_tokio::internals::Clock;
 
 use super::{Failure, block_on, print_stderr};
 

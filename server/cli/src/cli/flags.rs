@@ -2,17 +2,24 @@
 
 use std::path::{Path, PathBuf};
 
+use jetwake::limits::Timers;
+use jetwake_tokio::internals::{resolve_path, set_timer};
+use jetwake_tokio::settings::{SettingsError, Span};
+
 use super::name_and_value;
-use crate::settings::{SettingsError, Span, resolve_path};
 
 pub(super) fn timer(text: &str) -> Result<(String, Span), String> {
     let (name, value) = name_and_value(text)?;
     Ok((name, value.parse()?))
 }
 
-pub(super) fn limit(text: &str) -> Result<(String, toml::Value), String> {
-    let (name, value) = name_and_value(text)?;
-    Ok((name, value.parse::<i64>().map_or_else(|_| value.into(), Into::into)))
+/// The default timers, with those of the flags.
+pub(super) fn timers(flags: &[(String, Span)]) -> Result<Timers, SettingsError> {
+    let mut timers = Timers::default();
+    for (name, span) in flags {
+        set_timer(&mut timers, name, *span)?;
+    }
+    Ok(timers)
 }
 
 pub(super) fn size(text: &str) -> Result<u64, String> {

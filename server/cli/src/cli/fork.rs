@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use anyhow::anyhow;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use jetwake_serve::Config;
+use jetwake_serve::internals::data_dir;
 use jetwake_disk::internals::roster;
 
 use super::Failure;
@@ -36,8 +38,7 @@ Example:
 pub(super) fn run(ForkArguments { dirs, label }: &ForkArguments) -> Result<(), Failure> {
     let mut printed = Ok(());
     for dir in dirs {
-        let data =
-            jetwake_serve::Config::in_directory(dir).data_dir().unwrap_or_else(|| dir.clone());
+        let data = data_dir(&Config::in_directory(dir)).unwrap_or_else(|| dir.clone());
         let dir = dir.display();
         let is_new = roster::fork(&data, label)?.ok_or_else(|| {
             anyhow!("{dir}: found no intact file `cluster`, expected the directory of a server that has run with routes")

@@ -8,7 +8,7 @@ use std::io::Seek;
 use std::mem::replace;
 use std::time::Duration;
 
-use jetwake_tokio::memory_budget::MemoryBudget;
+use jetwake_tokio::internals::MemoryBudget;
 
 /// The bytes of the budget that allow one arena.
 const BUDGET_PER_ARENA: u64 = 512 << 20;

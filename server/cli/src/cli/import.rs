@@ -5,11 +5,14 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use jetwake_import::internals::{Store, Summary};
-use jetwake_net::internals::text::printable;
-use jetwake_serve::{Config, Obstacle, Rehearsal, Server};
+use jetwake_serve::Config;
+use jetwake_serve::internals::{
+    Flags, Obstacle, Rehearsal, data_dir, import, is_clustered, rehearse_import,
+};
 
 use super::keys::KeyArguments;
 use super::{Failure, block_on};
+use crate::text::printable;
 
 /// Import the streams and consumers of a stopped nats-server.
 ///
@@ -59,8 +62,8 @@ pub(super) fn run(arguments: ImportArguments) -> Result<(), Failure> {
     (config.store_dir, config.encryption) = (Some(dir.clone()), keys.sources());
     if check || store.is_clustered() {
         let mut rehearsal =
-            block_on(async { Ok(Server::rehearse_import(&config).await?) })?.unwrap_or_default();
-        if file.is_some() && store.is_clustered() && !config.is_clustered() {
+            block_on(async { Ok(rehearse_import(&config).await?) })?.unwrap_or_default();
+        if file.is_some() && store.is_clustered() && !is_clustered(&config) {
             let cause = "the store belongs to a cluster, and the configuration has no routes";
             let remedy =
                 "add them, or move jetstream/*/_js_ away to import only this server's replicas";
@@ -71,7 +74,7 @@ pub(super) fn run(arguments: ImportArguments) -> Result<(), Failure> {
     if check {
         return Ok(());
     }
-    let Some(data) = config.data_dir().filter(|data| *data != dir) else {
+    let Some(data) = data_dir(&config).filter(|data| *data != dir) else {
         return Err(
             anyhow!("{shown}: found jetwake's own data beside `jetstream`: move it away").into()
         );
@@ -81,7 +84,7 @@ pub(super) fn run(arguments: ImportArguments) -> Result<(), Failure> {
         println!(
             "this store belongs to a cluster, which imports when all its servers run `jetwake serve`"
         );
-    } else if block_on(async { Ok(Server::import(&config).await?) })? {
+    } else if block_on(async { Ok(import(&config).await?) })? {
         let file = file.map(|file| format!(" -c {}", file.display())).unwrap_or_default();
         println!("imported: run `jetwake serve --dir {shown}{file}`");
     } else {

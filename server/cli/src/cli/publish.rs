@@ -8,7 +8,6 @@ use crate::client::ClientError;
 use crate::client::publisher::{
     PubAck, Published, Publisher, PublisherSettings, message_id_header,
 };
-use crate::clock::Clock;
 use crate::decode::{BOM, Line, LineReader, shorten};
 use crate::text::printable;
 use anyhow::Context;
@@ -17,6 +16,7 @@ use clap::Args;
 use jetwake::event::Request;
 use jetwake::subject::is_valid_publish;
 use jetwake::wire::ApiError;
+use jetwake_tokio::internals::Clock;
 use tokio::sync::mpsc;
 
 use super::access::AccessArguments;

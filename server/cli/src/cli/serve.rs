@@ -11,15 +11,16 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Args;
-use jetwake_serve::{ClientTls, Config, Credentials, NATS_VERSION, Server};
+use jetwake_serve::internals::{Flags, NATS_VERSION, data_dir, has_data, log_notes};
+use jetwake_serve::{ClientTls, Config, Credentials, Server};
+use jetwake_tokio::settings::Span;
 
 pub(super) use self::nats_flags::normalize;
 pub(super) use self::running::run;
-use super::flags::{flag_path, limit, timer};
+use super::flags::{flag_path, timer, timers};
 use super::keys::KeyArguments;
 use super::log::{self, LogFile};
-use super::{Failure, flag_or_variable};
-use crate::settings::Span;
+use super::{Failure, flag_or_variable, name_and_value};
 
 /// Run a NATS server with a durable JetStream.
 ///
@@ -113,8 +114,8 @@ pub(super) struct ServeArguments {
     /// A limit, such as message=64KiB, stored_bytes=-1 (unlimited) or batch_time=5s (may be
     /// repeated). K, M and G are powers of 1000; KB, MB and GB, like KiB, MiB and GiB, are powers
     /// of 1024. docs/limits.md lists all limits.
-    #[arg(long = "limit", value_name = "NAME=VALUE", value_parser = limit)]
-    limits: Vec<(String, toml::Value)>,
+    #[arg(long = "limit", value_name = "NAME=VALUE", value_parser = name_and_value)]
+    limits: Vec<(String, String)>,
 
     /// Append the log to a file instead of stderr.
     #[arg(short, long, value_name = "FILE")]
@@ -261,8 +262,10 @@ impl ServeArguments {
             (None, None) => Some(default_dir(&mut config)?),
         };
         config.encryption = self.keys.sources();
-        config.node.timers = self.timers.iter().cloned().collect();
-        config.node.limits.extend(self.limits.iter().cloned());
+        config.timers = timers(&self.timers)?;
+        for (name, value) in &self.limits {
+            config.set_limit(name, value)?;
+        }
         config.log_size_limit = self.log_size_limit.unwrap_or(config.log_size_limit);
         config.threads = self.threads.map(usize::from);
         config.max_memory = self.max_memory;
@@ -321,7 +324,7 @@ impl ServeArguments {
                 .with_ansi(false)
                 .with_target(false);
             tracing::subscriber::with_default(lines.without_time().finish(), || {
-                config.check().map(|()| config.log_notes())
+                config.check().map(|()| log_notes(&config))
             })?;
             println!("the configuration is valid");
         }
@@ -344,7 +347,7 @@ fn default_dir(config: &mut Config) -> Result<PathBuf, Failure> {
     let base = std::env::var_os("TMPDIR").filter(|it| !it.is_empty());
     let temporary = PathBuf::from(base.unwrap_or_else(|| "/tmp".into())).join("nats");
     let (home, shown) = (dir_in_home(&config.server_name), temporary.display());
-    let has_data = |dir: &PathBuf| Config::in_directory(dir).has_data();
+    let has_data = |dir: &PathBuf| has_data(&Config::in_directory(dir));
     // Any user can create it.
     let is_own =
         temporary.metadata().is_ok_and(|it| it.uid() == rustix::process::geteuid().as_raw());
@@ -456,8 +459,8 @@ fn write_run_files(
 /// Writes the log lines that scripts wait for.
 fn announce(server: &Server, config: &Config) {
     log::set_rotation(config);
-    config.log_notes();
-    match config.data_dir() {
+    log_notes(config);
+    match data_dir(config) {
         Some(dir) => tracing::info!("JetStream stores its data in {}", dir.display()),
         None if config.jetstream.is_some() => {
             tracing::warn!("JetStream is in memory: nothing survives a stop")
@@ -489,6 +492,6 @@ async fn try_reload(
     }
     log::reconfigure(file, config.debug);
     log::set_rotation(&config);
-    config.log_notes();
+    log_notes(&config);
     Ok(())
 }

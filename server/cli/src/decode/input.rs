@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 use crate::text::Transcoder;
 
 /// The byte order mark in UTF-8.
-pub const BOM: &[u8] = "\u{feff}".as_bytes();
+pub(crate) const BOM: &[u8] = "\u{feff}".as_bytes();
 /// Bytes that are read ahead.
 const BUFFER_BYTES: usize = 256 * 1024;
 /// Maximum bytes discarded from one line. Past it the input is assumed to have no line ends.
@@ -13,7 +13,7 @@ const MAX_SKIPPED_BYTES: u64 = 1 << 30;
 
 /// The result of reading a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Line {
+pub(crate) enum Line {
     /// A line that ended with LF or CRLF, which is removed.
     Complete,
     /// A last line without a line end.
@@ -27,7 +27,7 @@ pub enum Line {
 /// A reader of lines. A leading byte order mark is removed, and selects UTF-16 if it is one of
 /// UTF-16. All other input passes through unchanged, whether or not it is valid UTF-8.
 #[derive(Debug)]
-pub struct LineReader<R> {
+pub(crate) struct LineReader<R> {
     input: BufReader<Transcoder<R>>,
     started: bool,
     /// Whether the rest of a line that was too long is still unread.
@@ -36,13 +36,13 @@ pub struct LineReader<R> {
 
 impl<R: Read> LineReader<R> {
     /// Wraps an input without reading from it.
-    pub fn new(input: R) -> Self {
+    pub(crate) fn new(input: R) -> Self {
         let input = BufReader::with_capacity(BUFFER_BYTES, Transcoder::new(input));
         Self { input, started: false, mid_line: false }
     }
 
     /// Whether the next line can be read without blocking.
-    pub fn has_line(&self) -> bool {
+    pub(crate) fn has_line(&self) -> bool {
         !self.mid_line && memchr::memchr(b'\n', self.input.buffer()).is_some()
     }
 
@@ -51,7 +51,7 @@ impl<R: Read> LineReader<R> {
     ///
     /// # Errors
     /// The input fails, is invalid UTF-16, or has no line end within 1 GiB.
-    pub fn read(&mut self, line: &mut Vec<u8>, max: usize) -> io::Result<Line> {
+    pub(crate) fn read(&mut self, line: &mut Vec<u8>, max: usize) -> io::Result<Line> {
         line.clear();
         if self.mid_line {
             let skipped = self.input.by_ref().take(MAX_SKIPPED_BYTES).skip_until(b'\n')?;

@@ -34,11 +34,9 @@ use jetwake::wire::WireError;
 use thiserror::Error;
 
 pub use fields::Decoded;
-#[doc(hidden)]
-pub use input::{BOM, Line, LineReader};
+pub(crate) use input::{BOM, Line, LineReader};
 pub use kinds::{KINDS, Kind, Message};
-#[doc(hidden)]
-pub use output::{JsonEscaper, shorten};
+pub(crate) use output::{JsonEscaper, shorten};
 
 #[cfg(feature = "nats")]
 pub(crate) use exchange::UNKNOWN;

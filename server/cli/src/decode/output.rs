@@ -8,7 +8,7 @@ use std::io::{self, Write};
 ///
 /// Each write must consist of whole characters.
 #[derive(Debug)]
-pub struct JsonEscaper<W>(pub W);
+pub(crate) struct JsonEscaper<W>(pub W);
 
 impl<W: Write> Write for JsonEscaper<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -34,7 +34,7 @@ impl<W: Write> Write for JsonEscaper<W> {
 
 /// Cuts the middle out of a text of more than `max` bytes. Errors start with the place and end with
 /// the cause, and quote the input in between.
-pub fn shorten(text: &str, max: usize) -> Cow<'_, str> {
+pub(crate) fn shorten(text: &str, max: usize) -> Cow<'_, str> {
     if text.len() <= max {
         return Cow::Borrowed(text);
     }

@@ -8,6 +8,7 @@ use indicatif::{HumanBytes, HumanCount};
 use jetwake::command::Answer;
 use jetwake::event::Request;
 use jetwake::ids::Sequence;
+use jetwake_tokio::internals::Clock;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
@@ -22,7 +23,6 @@ use super::requests::{
 };
 use super::workload::{STREAM, subject};
 use crate::client::{Client, refusal};
-use crate::clock::Clock;
 
 /// Interval between polls of a node's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);

@@ -34,12 +34,13 @@ use std::time::Duration;
 
 use indicatif::HumanCount;
 use jetwake::wire::ApiError;
+use jetwake_tokio::internals::Clock;
 use thiserror::Error;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::client::ClientError;
 use crate::client::publisher::{Publisher, PublisherSettings};
-use crate::clock::Clock;
+use jetwake_net::internals::certificates::CertificateError;
 use crate::transport::tls::TlsError;
 
 use bounded::{Bounded, ExpectedState};
@@ -56,9 +57,9 @@ use summary::rounded;
 use verify::Verdict;
 use workload::{STREAM, SUBJECTS, Workload};
 
-pub use consuming::ConsumerFigures;
-pub use summary::{BoundedFigures, CatchupFigures, Failover, Memory, Publish, Summary};
-pub use workload::{FEWEST_MESSAGES, LARGEST_PAYLOAD, MOST_MESSAGES, Source};
+pub(crate) use summary::{BoundedFigures, CatchupFigures, Failover, Publish, Summary};
+pub use workload::Source;
+pub(crate) use workload::{FEWEST_MESSAGES, LARGEST_PAYLOAD, MOST_MESSAGES};
 
 /// Maximum attempts to start the cluster, each on different ports.
 const MAX_STARTS: usize = 5;

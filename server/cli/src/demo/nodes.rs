@@ -311,7 +311,7 @@ fn file_error(path: &Path, why: io::Error) -> DemoError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::Clock;
+    use jetwake_tokio::internals::Clock;
 
     #[test]
     fn a_missing_program_is_named_and_the_ports_differ() {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use indicatif::HumanCount;
 use jetwake::time::Time;
+use jetwake_tokio::internals::Clock;
 use tokio::time::{sleep, timeout};
 
 use super::DemoError;
@@ -14,7 +15,6 @@ use super::progress::{FOLLOWER_KILLED, ProgressGate};
 use super::reporter::{Bar, Reporter};
 use super::workload::{Messages, Outgoing};
 use crate::client::publisher::{Published, Publisher};
-use crate::clock::Clock;
 
 /// Maximum unacknowledged messages. Doubling it doubles the latency and adds no throughput.
 pub(super) const WINDOW: usize = 4 * 1024;

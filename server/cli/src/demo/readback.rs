@@ -5,6 +5,7 @@ use std::time::Duration;
 use indicatif::HumanCount;
 use jetwake::command::Message;
 use jetwake::ids::{ByteCount, Sequence};
+use jetwake_tokio::internals::Clock;
 use tokio::time::{sleep, timeout};
 
 use super::DemoError;
@@ -12,7 +13,6 @@ use super::nodes::{Nodes, SERVERS};
 use super::replica::View;
 use super::reporter::Reporter;
 use super::requests::{STEP_TIMEOUT, client_error, hung, ready, view};
-use crate::clock::Clock;
 
 /// Interval between polls of the replicas.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

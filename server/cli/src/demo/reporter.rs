@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use indicatif::{HumanCount, MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use jetwake::time::Time;
-
-use crate::clock::Clock;
+use jetwake_tokio::internals::Clock;
 
 /// Redraws of a progress bar per second.
 const REDRAW_HZ: u8 = 10;

@@ -19,11 +19,11 @@ pub(super) const STREAM: &str = "DEMO";
 /// Number of subjects that the messages are spread over.
 pub(super) const SUBJECTS: u64 = 100;
 /// Minimum number of messages. With fewer, the steps of the demo would coincide.
-pub const FEWEST_MESSAGES: u64 = 100;
+pub(crate) const FEWEST_MESSAGES: u64 = 100;
 /// Maximum number of messages, at which the client's ledger takes 16 GB of memory.
-pub const MOST_MESSAGES: u64 = 1_000_000_000;
+pub(crate) const MOST_MESSAGES: u64 = 1_000_000_000;
 /// Maximum payload size in bytes. It leaves 1 KiB of a 1 MiB message for the subject and header.
-pub const LARGEST_PAYLOAD: usize = 1024 * 1024 - 1024;
+pub(crate) const LARGEST_PAYLOAD: usize = 1024 * 1024 - 1024;
 
 /// The bytes before and after the message number in a header.
 const HEADER: (&[u8], &[u8]) = (b"NATS/1.0\r\nNats-Msg-Id: demo-", b"\r\n\r\n");

@@ -32,7 +32,7 @@ use copy::Copy;
 use follow::Comparator;
 use source::Source;
 
-pub use compare::Divergence;
+pub(crate) use compare::Divergence;
 
 /// Options for [`run`].
 #[derive(Debug)]

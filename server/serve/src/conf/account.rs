@@ -1,10 +1,9 @@
 //! The limits of an account.
 
-use jetwake_tokio::settings::Account;
-
 use super::Result;
 use super::values::Setting;
 use crate::config::access::ClientLimits;
+use crate::config::account::Account;
 
 /// The limits on an account's clients. As in nats-server, only a negative number is no limit.
 pub(super) fn client_limits(setting: &Setting<'_>) -> Result<ClientLimits> {

@@ -1,6 +1,7 @@
 //! The key `jetstream`.
 
-use jetwake_tokio::settings::{JetStream, RawSettings, Span};
+use jetwake::limits::Limits;
+use jetwake_tokio::settings::{JetStream, Span};
 
 use super::tls::timeout;
 use super::values::Setting;
@@ -40,7 +41,7 @@ fn settings(setting: &Setting<'_>, jetstream: &mut JetStream, config: &mut Confi
     block.set("unique_tag", &mut jetstream.unique_tag, Setting::text)?;
     config.keys.current = block.get("key ek encryption_key", key)?.flatten();
     config.keys.previous = block.get("prev_key prev_ek prev_encryption_key", key)?.flatten();
-    block.get("limits", |it| limits(it, jetstream, &mut config.node))?;
+    block.get("limits", |it| limits(it, jetstream, &mut config.node_limits))?;
     if let Some(strict) = block.take("strict")?
         && !strict.boolean()?
     {
@@ -62,7 +63,7 @@ fn key(setting: &Setting<'_>) -> Result<Option<String>> {
     Ok(Some(key).filter(|it| !it.is_empty()))
 }
 
-fn limits(setting: &Setting<'_>, jetstream: &mut JetStream, node: &mut RawSettings) -> Result<()> {
+fn limits(setting: &Setting<'_>, jetstream: &mut JetStream, node: &mut Limits) -> Result<()> {
     let mut block = setting.block()?;
     let counts = [
         ("max_ack_pending", &mut jetstream.max_ack_pending),
@@ -78,17 +79,17 @@ fn limits(setting: &Setting<'_>, jetstream: &mut JetStream, node: &mut RawSettin
     })?;
     if let Some(mut batch) = block.get("batch", Setting::block)? {
         let counts = [
-            ("max_inflight_per_stream", "batches"),
-            ("max_inflight_total", "node_batches"),
-            ("max_msgs", "batch_messages"),
+            ("max_inflight_per_stream", &mut node.batches),
+            ("max_inflight_total", &mut node.node_batches),
+            ("max_msgs", &mut node.batch_messages),
         ];
-        for (name, limit) in counts {
+        for (name, target) in counts {
             if let Some(count @ 1..) = batch.get(name, Setting::count::<u32>)? {
-                node.limits.insert(limit.into(), count.into());
+                *target = count as usize;
             }
         }
         if let Some(time) = batch.get("timeout", timeout)?.flatten() {
-            node.limits.insert("batch_time".into(), String::from(Span(time)).into());
+            node.batch_time = time;
         }
         batch.finish();
     }

@@ -1,6 +1,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use crate::config::flags::Flags;
 use crate::{Config, Credentials, Role};
 
 fn read(text: &str) -> Result<Config, String> {
@@ -269,4 +270,30 @@ fn these_forms_configure_no_login() {
     ] {
         assert_eq!(read_with_nats_defaults(text).expect(text).logins, []);
     }
+}
+
+#[test]
+fn the_limits_on_batches_reach_the_node() {
+    let batch = "max_inflight_per_stream: 2, max_inflight_total: 3, max_msgs: 4, timeout: 5s";
+    let config = read(&format!("jetstream {{ limits {{ batch {{ {batch} }} }} }}")).unwrap();
+    let limits = config.node_config().unwrap().unwrap().limits;
+    assert_eq!((limits.batches, limits.node_batches, limits.batch_messages), (2, 3, 4));
+    assert_eq!(limits.batch_time, Duration::from_secs(5));
+}
+
+#[test]
+fn the_limit_on_stored_messages_follows_max_payload_unless_it_is_set() {
+    let limit = |config: &Config| config.node_config().unwrap().unwrap().limits.message.get();
+    let mut config = read("max_payload: 8MB").unwrap();
+    assert_eq!(limit(&config), 8 << 20);
+    config.node_limits.message = jetwake::ids::ByteCount::new(2 << 20);
+    assert_eq!(limit(&config), 2 << 20);
+    // That is also the default.
+    config.set_limit("message", "1MiB").unwrap();
+    assert_eq!(limit(&config), 1 << 20);
+
+    let mut config = read("max_payload: 64MB").unwrap();
+    assert!(limit(&config) < 64 << 20, "it must fit into a message between peers");
+    config.set_limit("peer_message", "65MiB").unwrap();
+    assert_eq!(limit(&config), 64 << 20);
 }

@@ -6,13 +6,13 @@ use std::time::Duration;
 use jetwake::options::AccountOptions;
 use jetwake::subject::is_valid_filter;
 use jetwake_router::{Permissions, Role, Rules};
-use jetwake_tokio::settings::Account;
 
 use super::account::{account_jetstream, client_limits};
 use super::tls::{refuse_if_on, timeout};
 use super::values::{Block, Setting};
 use super::{callout, operator, sharing};
 use crate::config::access::ConnectionType;
+use crate::config::account::Account;
 use crate::config::{ACCOUNT_NAME, Config, Credentials, GLOBAL, Login};
 use crate::error::ServeError;
 

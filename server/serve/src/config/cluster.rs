@@ -4,13 +4,14 @@ mod url;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jetwake::internals::formation::Route;
-use jetwake_net::internals::can_be_certified;
 use jetwake_net::internals::discovery::{CheckCertificate, Routing, own_address};
 use jetwake_net::transport::tls::TlsFiles;
+use jetwake_net::internals::can_be_certified;
+use jetwake_tokio::internals::set_routing;
 use jetwake_tokio::settings::ServerConfig;
 use x509_parser::parse_x509_certificate;
 
@@ -115,23 +116,12 @@ fn certificate_checker(user: Option<&Credentials>) -> CheckCertificate {
 
 impl Config {
     /// Whether the server has routes to others, or is a seed for them.
-    pub fn is_clustered(&self) -> bool {
+    pub(crate) fn is_clustered(&self) -> bool {
         let Cluster { listen, peers, routes, .. } = &self.cluster;
         let is_seed = self.nats_defaults
             && listen.is_some()
             && (!peers.is_empty() || self.jetstream.is_none());
         is_seed || !routes.is_empty() || peers.keys().any(|name| *name != self.server_name)
-    }
-
-    /// Gives a random name to a server of a cluster that stores nothing and has only the default
-    /// name. It is the same throughout the process, so that a reload does not change it.
-    #[doc(hidden)]
-    pub fn name_if_needed(&mut self) {
-        static NUMBER: LazyLock<u64> = LazyLock::new(jetwake_net::internals::randomness::draw);
-        let is_unnamed = self.server_name == Self::in_memory().server_name;
-        if is_unnamed && self.is_clustered() && self.jetstream.is_none() {
-            self.server_name = format!("jetwake-{:016x}", *NUMBER);
-        }
     }
 
     /// The time without input after which a route is closed.
@@ -247,8 +237,10 @@ impl Config {
             );
             return Err(ServeError::setting("server_name", why));
         }
-        node.settings.listen.clone_from(self.route_listen()?);
-        (node.settings.tls, node.routing) = (self.cluster.tls.clone(), Some(self.routing()?));
+        node.listen.clone_from(self.route_listen()?);
+        node.tls.clone_from(&self.cluster.tls);
+        node.insecure_plaintext = node.tls.is_none();
+        set_routing(node, self.routing()?);
         Ok(())
     }
 

@@ -16,20 +16,8 @@ pub(crate) enum Note {
 }
 
 impl Config {
-    /// Records a flag that only tunes nats-server, for [`log_notes`](Self::log_notes).
-    #[doc(hidden)]
-    pub fn ignore_flag(&mut self, flag: &str) {
-        self.notes.push(Note::Info(format!("--{flag}: has no effect in jetwake")));
-    }
-
-    /// Records a warning for [`log_notes`](Self::log_notes).
-    #[doc(hidden)]
-    pub fn warn(&mut self, text: impl Into<String>) {
-        self.notes.push(Note::Warning(text.into()));
-    }
-
     /// Logs the settings that have no effect, and warns of each way in without credentials.
-    pub fn log_notes(&self) {
+    pub(crate) fn log_notes(&self) {
         let warnings = self.open_doors().into_iter().chain(self.payload_warning());
         let warnings = warnings.chain(self.callout_warnings()).chain(self.global_warning());
         let notes = self.notes.iter().cloned().chain(self.way_to_operate().map(Note::Info));

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use jetwake_disk::internals::Owner;
-use jetwake_import::ConvertedStream;
 use jetwake_import::internals::{Board, Conversion};
-use jetwake_tokio::clock::Clock;
+use jetwake_import::ConvertedStream;
+use jetwake_disk::internals::Owner;
+use jetwake_tokio::internals::Clock;
 
 use super::{Hold, Importer, Local, with_connections};
 use crate::{Config, ServeError, Server};
@@ -18,7 +18,7 @@ impl Server {
     ///
     /// # Errors
     /// [`ServeError`] names the setting, file or address that prevents the conversion.
-    pub async fn convert(config: Config) -> Result<Vec<ConvertedStream>, ServeError> {
+    pub(crate) async fn convert(config: Config) -> Result<Vec<ConvertedStream>, ServeError> {
         config.check()?;
         let Some(node) = config.node_config()?.filter(|_| config.has_data()).map(Arc::new) else {
             let place = config.store_dir.unwrap_or_else(|| "memory".into());
@@ -26,9 +26,9 @@ impl Server {
                 format!("found no data in {}: give the old node's directory", place.display());
             return Err(ServeError::setting("store_dir", why));
         };
-        let owner = Owner { name: &node.settings.name, alone: !config.is_clustered() };
+        let owner = Owner { name: &node.name, alone: !config.is_clustered() };
         let (encryption, now) = (node.encryption.clone(), Clock::start().now());
-        let mut conversion = Conversion::prepare(&node.settings.dir, owner, encryption, now)?;
+        let mut conversion = Conversion::prepare(&node.dir, owner, encryption, now)?;
         if !conversion.is_idle() {
             let board = Arc::new(Board::new(&config.server_name));
             let importer = Importer { board, import: None, hold: Hold(Some(node)), serves: false };

@@ -19,7 +19,7 @@ impl Server {
     ///
     /// # Errors
     /// The rehearsal itself cannot run. What would prevent the import is among its obstacles.
-    pub async fn rehearse_import(config: &Config) -> Result<Option<Rehearsal>, ServeError> {
+    pub(crate) async fn rehearse_import(config: &Config) -> Result<Option<Rehearsal>, ServeError> {
         let store = config.store_dir.as_deref().map(Store::open).transpose()?.flatten();
         let Some(store) = store.map(|it| it.with_keys(config.keys.of_store())) else {
             return Ok(None);

@@ -5,8 +5,8 @@
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use jetwake_monitor::internals::envelope;
 use jetwake_router::Request;
-use jetwake_tokio::monitor::envelope;
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;

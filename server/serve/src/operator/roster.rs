@@ -8,11 +8,12 @@ use jetwake::event::ClientEvent;
 use jetwake::options::AccountOptions;
 use jetwake_auth::internals::{JetStreamLimits, PublicKey, Registry};
 use jetwake_router::Sharing;
-use jetwake_tokio::settings::{Account, JetStream};
+use jetwake_tokio::settings::JetStream;
 
 use super::Books;
 use crate::LOG;
 use crate::config::Config;
+use crate::config::account::Account;
 use crate::monitoring::Monitoring;
 use crate::reload::account_events;
 use crate::shared::{Shared, State};

@@ -23,7 +23,7 @@ impl Server {
     ///
     /// # Errors
     /// [`ServeError`] names an invalid setting.
-    pub fn needing_restart(&self, config: &Config) -> Result<Vec<String>, ServeError> {
+    fn needing_restart(&self, config: &Config) -> Result<Vec<String>, ServeError> {
         needing_restart(&self.started, config)
     }
 

@@ -15,7 +15,7 @@ use jetwake::wire::{
 };
 use jetwake_disk::internals::check::{ReplicaSummary, StreamReplica};
 use jetwake_disk::internals::create_private;
-use jetwake_tokio::clock::Clock;
+use jetwake_tokio::internals::Clock;
 use serde::Serialize;
 
 /// The contents of `backup.json`, and what the backup lacks.

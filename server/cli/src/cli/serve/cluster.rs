@@ -2,6 +2,7 @@
 
 use clap::Args;
 use jetwake_serve::Config;
+use jetwake_serve::internals::{Flags, is_clustered};
 
 use crate::cli::Failure;
 use crate::cli::access::TlsArguments;
@@ -66,7 +67,7 @@ impl ClusterArguments {
         cluster.tls = self.peers_tls.clone().files()?.or(cluster.tls.take());
         config.client_advertise = self.client_advertise.clone().or(config.client_advertise.take());
         self.connect_retries.iter().for_each(|_| config.ignore_flag("connect_retries"));
-        if config.is_clustered() && !config.nats_defaults && config.cluster.routes.is_empty() {
+        if is_clustered(config) && !config.nats_defaults && config.cluster.routes.is_empty() {
             config.jetstream.get_or_insert_default();
         }
         config.name_if_needed();

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use clap::{Arg, Args, Command};
 use jetwake_serve::Config;
+use jetwake_serve::internals::Flags;
 
 use super::ServeArguments;
 use crate::cli::Failure;

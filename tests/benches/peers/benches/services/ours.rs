@@ -9,7 +9,7 @@ use jetwake::memory::MemoryDisk;
 use jetwake::{Command, Event};
 use jetwake_tokio::embed::{Builder, MachineHandle, Network};
 use jetwake_tokio::runtime::Storage;
-use jetwake_tokio::settings::RawSettings;
+use jetwake_tokio::settings::ServerConfig;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use crate::Process;
@@ -60,15 +60,10 @@ impl Storage for Memory {
 }
 
 fn builder(Process { number, dir, addresses }: Process) -> (Builder, MachineHandle<Total>) {
-    let settings = RawSettings {
-        name: Some(NAMES[number].into()),
-        listen: Some(addresses[number].clone()),
-        dir: Some(dir),
-        peers: NAMES.into_iter().map(String::from).zip(addresses).collect(),
-        insecure_plaintext: true,
-        ..RawSettings::default()
-    };
-    let mut builder = Builder::new(settings.without_streams().unwrap());
+    let mut config = ServerConfig::new(NAMES[number], &addresses[number], dir);
+    config.peers = NAMES.into_iter().map(String::from).zip(addresses).collect();
+    config.insecure_plaintext = true;
+    let mut builder = Builder::new(config);
     let total = builder.machine("total", Total(0)).unwrap();
     (builder, total)
 }

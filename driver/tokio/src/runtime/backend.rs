@@ -6,17 +6,25 @@ use jetwake::{Command, Event};
 use jetwake_disk::internals::{LoneCommit, ServerDisk};
 use tokio::sync::mpsc;
 
+use super::Storage;
 use crate::LOG;
 use crate::disk::Disk;
-use crate::runtime::Storage;
+use jetwake_disk::internals::LoneCommit;
 
 /// The time for which a server that stops waits for its disk.
 const MAX_CLOSE: std::time::Duration = std::time::Duration::from_secs(20);
 
-pub(super) enum Backend<S> {
+pub(crate) enum Backend<S> {
     Own(S),
     Disk(Box<Disk>),
     Memory(Box<MemoryDisk>, mpsc::UnboundedSender<Event>),
+}
+
+impl<S> Backend<S> {
+    /// Takes this turn's commands, if the event loop would complete them sooner on its own thread.
+    pub(super) fn take_lone_commit(&mut self, has_requests: bool) -> Option<LoneCommit> {
+        if let Self::Disk(disk) = self { disk.take_lone_commit(has_requests) } else { None }
+    }
 }
 
 impl<S> Drop for Backend<S> {
@@ -58,14 +66,6 @@ impl<S: Storage> Storage for Backend<S> {
             Self::Memory(disk, events) => {
                 std::iter::from_fn(|| disk.poll()).for_each(|event| drop(events.send(event)));
             }
-        }
-    }
-
-    fn take_lone_commit(&mut self, has_requests: bool) -> Option<LoneCommit> {
-        if let Self::Disk(disk) = self {
-            ServerDisk::take_lone_commit(&mut **disk, has_requests)
-        } else {
-            None
         }
     }
 
