@@ -52,8 +52,8 @@ use crate::settings::changes::needing_restart;
 use crate::settings::check::check;
 use crate::settings::node::transport_settings;
 use crate::trace_file::TraceFile;
-use crate::transport::{PeerTransport, TransportError};
 use crate::transport::tls::TlsError;
+use crate::transport::{PeerTransport, TransportError};
 use crate::{LOG, open_files, randomness};
 
 /// An error that prevents a node from starting or from reloading its settings.
