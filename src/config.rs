@@ -69,8 +69,7 @@ pub struct MetaConfig {
     pub unique_tag: String,
     /// Maximum replicated streams and consumers per server; zero means unlimited. At the limit, the
     /// next one is placed elsewhere or rejected with "no suitable peers".
-    #[doc(alias = "max_ha_assets")]
-    pub most_replicated_assets: u64,
+    pub max_ha_assets: u64,
     /// Limits for all consumers. A request that exceeds one is rejected with nats-server's error
     /// for that limit.
     pub consumers: ConsumerBounds,
@@ -81,7 +80,7 @@ impl Default for MetaConfig {
         Self {
             cluster: "jetwake".into(),
             unique_tag: String::new(),
-            most_replicated_assets: 0,
+            max_ha_assets: 0,
             consumers: ConsumerBounds::default(),
         }
     }

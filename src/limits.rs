@@ -74,7 +74,6 @@ pub struct Limits {
     pub stream_catchup_acks: usize,
     /// Maximum message bytes that a stream reads in one time slot of a scrub, which compares its
     /// replicas. The rest waits for the next slot ([`Timers::comparison_turn`]).
-    #[doc(alias = "scrub")]
     pub comparison: ByteCount,
     /// Maximum bytes of a snapshot file that is held in memory in one piece. A larger one is
     /// rejected. Such a snapshot is sent as one message, so it must also fit into
@@ -256,11 +255,9 @@ pub struct Timers {
     pub catchup_retry: Duration,
     /// The pause after a leader has scrubbed its stream, that is, compared it with the other
     /// replicas. It scrubs again only if the stream has changed. Zero disables scrubbing.
-    #[doc(alias = "scrub_interval")]
     pub comparison_rest: Duration,
     /// The length of a scrub time slot. A node's streams take turns, one per slot, so scrubbing
     /// reads at most [`Limits::comparison`] bytes in this time.
-    #[doc(alias = "scrub_slot")]
     pub comparison_turn: Duration,
 }
 

@@ -100,7 +100,7 @@ impl Meta {
     pub(crate) fn limit(&mut self, limits: &crate::options::ServerLimits) {
         self.config.consumers.max_ack_pending = limits.max_ack_pending.into();
         self.config.consumers.max_request_batch = limits.max_request_batch.into();
-        self.config.most_replicated_assets = limits.max_ha_assets;
+        self.config.max_ha_assets = limits.max_ha_assets;
     }
 
     pub(crate) fn rename_cluster(&mut self, name: String) {

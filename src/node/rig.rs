@@ -26,8 +26,7 @@ pub(super) struct Rig {
 impl Rig {
     pub(super) fn new() -> Self {
         let (unique_tag, consumers, domain, limits, timers) = Default::default();
-        let meta =
-            MetaConfig { cluster: "C".into(), unique_tag, most_replicated_assets: 0, consumers };
+        let meta = MetaConfig { cluster: "C".into(), unique_tag, max_ha_assets: 0, consumers };
         let (name, members) = (GroupName::new("_meta_").unwrap(), ["n1".into()].into());
         let groups = [GroupConfig { name, members, kind: GroupKind::Meta(meta) }].into();
         let config = Config { name: "n1".into(), domain, seed: 1, limits, timers, groups };

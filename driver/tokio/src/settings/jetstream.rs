@@ -79,7 +79,7 @@ impl JetStream {
         let kind = GroupKind::Meta(MetaConfig {
             cluster: settings.cluster.clone(),
             unique_tag: self.unique_tag.clone(),
-            most_replicated_assets: self.max_ha_assets,
+            max_ha_assets: self.max_ha_assets,
             consumers,
         });
         let name = GroupName::new(META_GROUP).map_err(|why| invalid("jetstream", why))?;

@@ -206,7 +206,7 @@ impl Meta {
                     foresight,
                     servers: context.servers,
                     bounds: self.config().consumers,
-                    max_ha_assets: self.config().most_replicated_assets,
+                    max_ha_assets: self.config().max_ha_assets,
                     leader: context.leader,
                     bound,
                     now: context.now,
@@ -298,7 +298,7 @@ impl Meta {
             servers: context.servers,
             cluster: &self.config().cluster,
             unique_tag: &self.config().unique_tag,
-            max_ha_assets: self.config().most_replicated_assets,
+            max_ha_assets: self.config().max_ha_assets,
             now: context.now,
         }
     }

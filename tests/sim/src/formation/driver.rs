@@ -41,8 +41,7 @@ enum Input {
 impl World {
     fn config(&mut self, at: usize, members: Vec<String>) -> Config {
         let (unique_tag, consumers) = Default::default();
-        let meta =
-            MetaConfig { cluster: "C".into(), unique_tag, most_replicated_assets: 0, consumers };
+        let meta = MetaConfig { cluster: "C".into(), unique_tag, max_ha_assets: 0, consumers };
         let mut config =
             Setup::of(1, vec![GroupKind::Meta(meta)]).config(Machine(0), self.dice.bits());
         (config.name, config.groups[0].members) = (self.servers[at].name.clone(), members);
