@@ -16,12 +16,11 @@ use jetwake::command::{Answer, Destination};
 use jetwake::event::Request;
 use jetwake::ids::PeerId;
 use jetwake::subject::Subject;
-use jetwake_net::internals::client::{Access, Client, NodeAddress};
-use jetwake_tokio::internals::Clock;
-use jetwake_net::internals::certificates::Authority;
 use jetwake_net::internals::Security;
+use jetwake_net::internals::certificates::Authority;
+use jetwake_net::internals::client::{Access, Client, NodeAddress};
 use jetwake_net::internals::{Inbound, Transport, TransportSettings};
-
+use jetwake_tokio::internals::Clock;
 use support::{block_on, tempdir, test_access, transport_settings};
 
 const WINDOW: u64 = 8192;

@@ -7,8 +7,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use jetwake_net::transport::TransportError;
+use jetwake_disk::internals::ServerDisk;
 use jetwake_net::internals::Connection;
+use jetwake_net::transport::TransportError;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot, watch};
 

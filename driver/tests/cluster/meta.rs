@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use jetwake::event::Request;
-use jetwake_net::internals::client::{Access, Client, ClientError, META_GROUP};
 use jetwake_net::internals::Security;
+use jetwake_net::internals::client::{Access, Client, ClientError, META_GROUP};
 use jetwake_tokio::transport::tls::TlsFiles;
 use serde_json::{Value, json};
 

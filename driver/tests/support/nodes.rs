@@ -9,11 +9,11 @@ use jetwake::config::{Config, GroupConfig};
 use jetwake::event::{Event, Opened};
 use jetwake::ids::GroupName;
 use jetwake::limits::{Limits, Timers};
+use jetwake_net::internals::Security;
 use jetwake_net::internals::client::{Access, Client};
+use jetwake_net::internals::{Bounds, TransportSettings};
 use jetwake_tokio::disk::Disk;
 use jetwake_tokio::internals::DEFAULT_CLUSTER;
-use jetwake_net::internals::Security;
-use jetwake_net::internals::{Bounds, TransportSettings};
 use jetwake_tokio::transport::PeerTransport;
 
 /// The name of a jetwake node, counted from 0.

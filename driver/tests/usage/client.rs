@@ -11,7 +11,9 @@ use jetwake::event::Request;
 use jetwake::ids::Sequence;
 use jetwake::time::Time;
 use jetwake::wire::ApiError;
-use jetwake_net::internals::client::publisher::{Published, Publisher, PublisherSettings, message_id_header};
+use jetwake_net::internals::client::publisher::{
+    Published, Publisher, PublisherSettings, message_id_header,
+};
 use jetwake_net::internals::client::{Client, ClientError, NodeAddress};
 use jetwake_net::internals::{Inbound, Transport};
 use tokio::task::JoinHandle;

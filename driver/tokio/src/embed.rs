@@ -70,8 +70,6 @@ mod remote;
 mod waiters;
 mod watchers;
 
-#[doc(inline)]
-pub use crate::server::StorageServer;
 pub use builder::Builder;
 pub use cluster::ClusterHandle;
 pub(crate) use cluster::DIRECTORY_GROUP;
@@ -86,3 +84,6 @@ pub use jetwake::event::GroupPlacement;
 pub use machine::MachineHandle;
 pub use network::{Network, NetworkInput};
 pub(crate) use waiters::FIRST_HANDLE_REQUEST;
+
+#[doc(inline)]
+pub use crate::server::StorageServer;

@@ -38,8 +38,8 @@ mod trace_file;
 
 pub use jetwake;
 pub use jetwake_disk as disk;
-pub use jetwake_net::transport;
 use jetwake_net::internals::{client, randomness, text};
+pub use jetwake_net::transport;
 
 /// The `tracing` target of this crate, under the name that log filters already use.
 const LOG: &str = "jetwake_driver::runtime";

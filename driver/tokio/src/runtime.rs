@@ -29,12 +29,16 @@ use jetwake::internals::addresses::Addresses;
 use jetwake::internals::health;
 use jetwake::internals::names::{Kind, Names};
 use jetwake::internals::requests::route;
+use jetwake::ledger::Holdings;
 use jetwake::node::Node;
 use jetwake::options::{ClientOptions, DiskFeatures, Options};
 use jetwake::subject::Subject;
 use jetwake::time::Time;
 use jetwake::wire::StorageType;
+use jetwake_disk::internals::ServerDisk;
 use jetwake_monitor::internals::Monitor;
+use jetwake_net::internals::body::PeerMessage;
+use jetwake_net::internals::{ClientRequest, Inbound, Interest, Requester, Transport};
 use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -49,10 +53,6 @@ use crate::disk::Disk;
 use crate::embed::Hub;
 use crate::text::printable;
 use crate::trace_file::TraceFile;
-use jetwake::ledger::Holdings;
-use jetwake_disk::internals::{LoneCommit, ServerDisk};
-use jetwake_net::internals::body::PeerMessage;
-use jetwake_net::internals::{ClientRequest, Inbound, Interest, Requester, Transport};
 
 /// Maximum batches from the transport in one turn.
 const MAX_BATCHES_PER_TURN: usize = 16;
@@ -610,11 +610,11 @@ impl<S: Storage> Runtime<S> {
 mod tests {
     use jetwake::config::Config;
     use jetwake::limits::{Limits, Timers};
+    use jetwake_net::internals::Security;
+    use jetwake_net::internals::{Bounds, TransportSettings};
 
     use super::*;
     use crate::transport::PeerTransport;
-    use jetwake_net::internals::Security;
-    use jetwake_net::internals::{Bounds, TransportSettings};
 
     struct Ended;
 

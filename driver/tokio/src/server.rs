@@ -33,8 +33,9 @@ use jetwake::memory::MemoryDisk;
 use jetwake::node::{Node, Setup};
 use jetwake::trace::Start;
 use jetwake::wire::StorageType;
+use jetwake_disk::internals::{Owner, ServerDisk};
 use jetwake_monitor::internals::{About, Monitor};
-use jetwake_net::internals::Compiled;
+use jetwake_net::internals::{Bounds, Compiled, Inbound, Security, Transport, TransportSettings};
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
 
@@ -42,7 +43,6 @@ use self::extension::{Extension, observe, shared_groups};
 use crate::client::META_GROUP;
 use crate::clock::Clock;
 use crate::disk::{Disk, DiskError};
-use jetwake_disk::internals::Owner;
 use crate::embed::{Hub, JetStreamHandle, StreamHandle};
 use crate::memory_budget::{MemoryBudget, PROCESS_BYTES};
 use crate::runtime::backend::Backend;
@@ -199,7 +199,8 @@ impl<S: Storage> StorageServer<S> {
         let mut config = server.core(seed)?;
         config.domain = domain.unwrap_or(config.domain);
         if let PeerTransport::Nats(access) = &server.transport {
-            let limits = jetwake_net::internals::nats::fit_limits(access, &server.name, config.limits).await;
+            let limits =
+                jetwake_net::internals::nats::fit_limits(access, &server.name, config.limits).await;
             config.limits = limits.map_err(TransportError::from)?;
         }
         // The node starts last, but invalid settings must leave the disk untouched.

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use jetwake_router::repair_json;
+use jetwake_router::internals::{fold_key, repair_json};
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
@@ -41,9 +41,7 @@ impl<'a> Fields<'a> {
 
     fn matching(self, key: &str) -> impl Iterator<Item = &'a Value> {
         let entries = self.0.as_object().into_iter().flatten();
-        entries
-            .filter(move |(name, _)| name.chars().map(fold).eq(key.chars()))
-            .map(|(_, value)| value)
+        entries.filter(move |(name, _)| fold_key(name).eq(key.chars())).map(|(_, value)| value)
     }
 
     pub(crate) fn has(self, key: &str) -> bool {
@@ -165,15 +163,6 @@ impl<'a> Fields<'a> {
 
     fn of(value: &'a Value) -> Option<Self> {
         value.is_object().then_some(Self(value))
-    }
-}
-
-/// Go also equates the long s and the Kelvin sign with letters of ASCII.
-const fn fold(letter: char) -> char {
-    match letter {
-        '\u{17f}' => 's',
-        '\u{212a}' => 'k',
-        other => other.to_ascii_lowercase(),
     }
 }
 

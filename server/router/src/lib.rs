@@ -40,6 +40,7 @@ mod forwarding;
 mod frame;
 mod gate;
 mod gets;
+mod go_json;
 mod holds;
 mod imports;
 mod intake;
@@ -78,7 +79,7 @@ pub use client::Client;
 pub use connection::{Connection, ConnectionId, Counters, Traffic};
 pub use leaves::{Greeting, Leaf, LeafSettings, Remote};
 pub use listener::Listener;
-pub use protocol::{Connect, repair_json};
+pub use protocol::Connect;
 pub use requests::Request;
 pub use router::Router;
 pub use sharing::{
@@ -86,6 +87,12 @@ pub use sharing::{
     SharingKind,
 };
 pub use stamps::STAMP;
+
+/// What jetwake's other crates need. It promises nothing.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::go_json::{fold_key, repair_json};
+}
 
 /// The nats-server version that the router announces. Libraries enable features by it.
 pub const NATS_VERSION: &str = "2.15.4";

@@ -6,6 +6,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use crate::Limits;
+use crate::go_json::repair_json;
 
 /// A message, borrowed from the input that it arrived in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -326,27 +327,6 @@ impl Connect {
         serde_json::from_value(fields.map(|(key, value)| (key.to_lowercase(), value)).collect())
             .ok()
     }
-}
-
-/// JSON in which each broken character, and each half of a surrogate pair, is replaced as Go does.
-#[doc(hidden)]
-pub fn repair_json(json: &[u8]) -> String {
-    let text = String::from_utf8_lossy(json);
-    let mut json = &*text;
-    let unit = |text: &str| u16::from_str_radix(text.strip_prefix("\\u")?.get(..4)?, 16).ok();
-    let mut out = String::new();
-    while let Some(start) = json.find('\\') {
-        out += &json[..start];
-        json = &json[start..];
-        let (length, is_lone) = match (unit(json), json.get(6..).and_then(unit)) {
-            (Some(0xd800..0xdc00), Some(0xdc00..0xe000)) => (12, false),
-            (Some(0xd800..0xe000), _) => (6, true),
-            _ => (1 + usize::from(json.starts_with(r"\\")), false),
-        };
-        out += if is_lone { "\u{fffd}" } else { &json[..length] };
-        json = &json[length..];
-    }
-    out + json
 }
 
 impl Default for Connect {

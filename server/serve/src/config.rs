@@ -21,7 +21,6 @@ use std::time::Duration;
 use jetwake::limits::Timers;
 use jetwake::options::AccountOptions;
 use jetwake_auth::internals::{AllowedAlgorithms, CalloutSettings, KeyKind, PublicKey};
-use jetwake_disk::internals::owner;
 use jetwake_router::{AccountSubjects, Limits, Role};
 use jetwake_tokio::disk::KeySources;
 use jetwake_tokio::internals::{DEFAULT_CLUSTER, MemoryBudget};

@@ -15,13 +15,12 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use self::dial::Outcome;
+pub(crate) use self::dial::check;
+pub(crate) use self::login::login_names;
 use self::url::HubUrl;
 use crate::LOG;
 use crate::config::leaves::RemoteSettings;
 use crate::shared::Shared;
-
-pub(crate) use self::dial::check;
-pub(crate) use self::login::login_names;
 
 /// The time after which the log repeats a failure that lasts.
 const REPEAT: Duration = Duration::from_mins(1);

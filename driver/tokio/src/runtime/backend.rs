@@ -9,7 +9,6 @@ use tokio::sync::mpsc;
 use super::Storage;
 use crate::LOG;
 use crate::disk::Disk;
-use jetwake_disk::internals::LoneCommit;
 
 /// The time for which a server that stops waits for its disk.
 const MAX_CLOSE: std::time::Duration = std::time::Duration::from_secs(20);

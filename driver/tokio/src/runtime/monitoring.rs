@@ -8,10 +8,10 @@ use jetwake::ids::ByteCount;
 use jetwake::ledger::Part;
 use jetwake::{Answer, Event, GroupId, Request, Time};
 use jetwake_monitor::internals::{Probe, Purpose, Sample};
+use jetwake_net::internals::Requester;
 
 use super::requests::Publish;
 use super::{Runtime, Storage};
-use jetwake_net::internals::Requester;
 
 /// Collects the answers to a probe's info requests. A request's ID is its group.
 #[derive(Debug, Default)]

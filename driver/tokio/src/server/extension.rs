@@ -7,16 +7,16 @@ use jetwake::event::{Event, Request};
 use jetwake::ids::{GroupId, GroupName, PeerId};
 use jetwake::node::SharedGroup;
 use jetwake::subject::Subject;
+use jetwake_disk::internals::LoneCommit;
 use jetwake_monitor::internals::Monitor;
 use jetwake_net::internals::Compiled;
+use jetwake_net::internals::Transport;
 
 use super::{Server, StartError};
-use jetwake_disk::internals::LoneCommit;
 use crate::embed::Hub;
 use crate::runtime::OWN_REQUEST;
 use crate::runtime::lone_commits::Committer;
 use crate::settings::ServerConfig;
-use jetwake_net::internals::Transport;
 
 /// The parts that make a node into a NATS server, or into a member of a nats-server's group.
 #[derive(Default)]

@@ -7,13 +7,13 @@ use std::time::Duration;
 use jetwake::config::ConfigError;
 use jetwake::ids::PeerId;
 use jetwake::limits::Timers;
+use jetwake_net::internals::can_be_certified;
 
 use super::ServerConfig;
 use super::error::invalid;
 use crate::client::has_port;
 use crate::transport::PeerTransport;
 use crate::transport::nats::NatsAccess;
-use jetwake_net::internals::can_be_certified;
 
 /// Maximum bytes of a name, address or path.
 const MAX_TEXT_BYTES: usize = 1024;

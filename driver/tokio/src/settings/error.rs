@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use jetwake::config::ConfigError;
+use jetwake_net::internals::redact_urls;
 use thiserror::Error;
 
 use crate::text::printable;

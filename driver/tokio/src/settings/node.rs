@@ -4,12 +4,12 @@ use jetwake::Setup;
 use jetwake::config::{Config, ConfigError, GroupKind};
 use jetwake::event::{ClientEvent, Event};
 use jetwake::options::{ClientOptions, Options, Quotas};
+use jetwake_net::internals::Security;
+use jetwake_net::internals::{Bounds, TransportSettings};
 
 use super::ServerConfig;
 use super::capacity::capacity;
 use super::jetstream::quotas;
-use jetwake_net::internals::Security;
-use jetwake_net::internals::{Bounds, TransportSettings};
 
 impl ServerConfig {
     /// Builds the core's configuration. The meta group follows the other groups.

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use jetwake::config::GroupConfig;
 use jetwake::limits::{Limits, Timers};
 use jetwake::options::{AccountOptions, AccountQuota};
+use jetwake_net::internals::discovery::Routing;
 
 use super::paths::resolve_path;
 use super::{JetStream, SettingsError, file};
 use crate::disk::Encryption;
 use crate::transport::PeerTransport;
-use jetwake_net::internals::discovery::Routing;
 use crate::transport::nats::{NatsAccess, Service};
 use crate::transport::tls::TlsFiles;
 

@@ -6,13 +6,13 @@
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use crate::client::{Access, NodeAddress};
-use jetwake_net::internals::Security;
-use crate::transport::tls::TlsFiles;
 use clap::Args;
+use jetwake_net::internals::Security;
 use jetwake_tokio::internals::DEFAULT_CLUSTER;
 
 use super::{Failure, flag_or_variable};
+use crate::client::{Access, NodeAddress};
+use crate::transport::tls::TlsFiles;
 
 /// The TLS files, or the choice of plain TCP.
 #[derive(Args, Clone)]

@@ -3,10 +3,6 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use crate::adopt::{self, AdoptTarget, Role};
-use crate::nats_client;
-use crate::transport::PeerTransport;
-use crate::transport::nats::{NatsAccess, ServedStream, Service};
 use anyhow::{Context, anyhow};
 use clap::Args;
 use jetwake::config::GroupKind;
@@ -20,6 +16,10 @@ use super::flags::{flag_path, timer, timers};
 use super::nats_access::NatsArguments;
 use super::signals::stop_signal;
 use super::{Failure, block_on, print_stderr};
+use crate::adopt::{self, AdoptTarget, Role};
+use crate::nats_client;
+use crate::transport::PeerTransport;
+use crate::transport::nats::{NatsAccess, ServedStream, Service};
 
 /// Stand in for a dead nats-server as a replica of one stream, until that server returns.
 ///

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::PathBuf;
 
-use jetwake_net::internals::Rights;
-use jetwake_net::internals::certificates::{Authority, CertificateError, Holder, check_name};
-use jetwake_net::internals::can_be_certified;
 use clap::Args;
+use jetwake_net::internals::Rights;
+use jetwake_net::internals::can_be_certified;
+use jetwake_net::internals::certificates::{Authority, CertificateError, Holder, check_name};
 use jetwake_tokio::internals::Clock;
 
 use super::Failure;

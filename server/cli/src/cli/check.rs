@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 use clap::Args;
-use jetwake_serve::Config;
-use jetwake_serve::internals::data_dir;
 use jetwake_disk::internals::check;
 use jetwake_disk::internals::check::{StreamReplica, check_encrypted};
+use jetwake_serve::Config;
+use jetwake_serve::internals::data_dir;
 
 use self::backup::Backup;
 use super::Failure;

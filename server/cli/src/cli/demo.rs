@@ -3,12 +3,12 @@
 use std::io::Write;
 use std::path::PathBuf;
 
-use crate::demo::{self, Ending, FEWEST_MESSAGES, LARGEST_PAYLOAD, MOST_MESSAGES, Options, Source};
 use anyhow::{Context, anyhow};
 use clap::Args;
 use jetwake_tokio::internals::Clock;
 
 use super::{Failure, block_on, print_stderr};
+use crate::demo::{self, Ending, FEWEST_MESSAGES, LARGEST_PAYLOAD, MOST_MESSAGES, Options, Source};
 
 /// Default number of messages.
 const DEFAULT_MESSAGES: u64 = 200_000;

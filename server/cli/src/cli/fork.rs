@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use anyhow::anyhow;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use jetwake_disk::internals::roster;
 use jetwake_serve::Config;
 use jetwake_serve::internals::data_dir;
-use jetwake_disk::internals::roster;
 
 use super::Failure;
 use crate::text::printable;

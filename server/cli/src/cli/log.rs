@@ -7,8 +7,6 @@ use std::io::{Write, stderr};
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use crate::decode::JsonEscaper;
-use crate::text::printable;
 use clap::{Args, ValueEnum};
 use tracing::field::Field;
 use tracing::level_filters::LevelFilter;
@@ -19,6 +17,8 @@ use tracing_subscriber::{Registry, reload};
 
 pub(super) use self::file::LogFile;
 use super::{Failure, flag_or_variable, uses_colours};
+use crate::decode::JsonEscaper;
+use crate::text::printable;
 
 /// Libraries that use the `log` crate and report routine work at the info level.
 const VERBOSE_LIBRARIES: [&str; 3] = ["fjall", "lsm_tree", "sfa"];

@@ -4,12 +4,6 @@ use std::collections::VecDeque;
 use std::io::{Stdin, Write};
 use std::time::Duration;
 
-use crate::client::ClientError;
-use crate::client::publisher::{
-    PubAck, Published, Publisher, PublisherSettings, message_id_header,
-};
-use crate::decode::{BOM, Line, LineReader, shorten};
-use crate::text::printable;
 use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
@@ -21,6 +15,12 @@ use tokio::sync::mpsc;
 
 use super::access::AccessArguments;
 use super::{Failure, block_on, print_stderr};
+use crate::client::ClientError;
+use crate::client::publisher::{
+    PubAck, Published, Publisher, PublisherSettings, message_id_header,
+};
+use crate::decode::{BOM, Line, LineReader, shorten};
+use crate::text::printable;
 
 /// Maximum lines in one batch of read-ahead input.
 const BATCH_LINES: usize = 1024;

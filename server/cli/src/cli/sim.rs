@@ -16,15 +16,17 @@ use clap::{Args, ValueEnum};
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use jetwake::time::Time;
 use jetwake_sim::Coverage;
+use jetwake_sim::Detail;
+use jetwake_sim::Fault;
 use jetwake_sim::internals::coverage::STATES;
 use jetwake_sim::internals::engine::StartEngine;
 use jetwake_sim::internals::faults;
-use jetwake_sim::Fault;
 use jetwake_sim::internals::jetstream;
 use jetwake_sim::internals::report::Report;
 use jetwake_sim::internals::shrink::shrink_with;
-use jetwake_sim::Detail;
-use jetwake_sim::internals::workload::{Groups, Options, Outcome, attempt_jetstream_on, attempt_on};
+use jetwake_sim::internals::workload::{
+    Groups, Options, Outcome, attempt_jetstream_on, attempt_on,
+};
 use jetwake_tokio::internals::Clock;
 use tracing::subscriber::NoSubscriber;
 
@@ -646,7 +648,7 @@ fn explain(
 /// The fallback for builds without the `canaries` feature.
 #[cfg(not(feature = "canaries"))]
 mod canaries {
-    use jetwake_sim::internals::internals::workload::Options;
+    use jetwake_sim::internals::workload::Options;
 
     use super::Failure;
 

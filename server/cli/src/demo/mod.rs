@@ -40,12 +40,11 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::client::ClientError;
 use crate::client::publisher::{Publisher, PublisherSettings};
-use jetwake_net::internals::certificates::CertificateError;
 use crate::transport::tls::TlsError;
+use jetwake_net::internals::certificates::CertificateError;
 
 use bounded::{Bounded, ExpectedState};
 use faults::{FaultInjector, FaultMetrics};
-use jetwake_net::internals::certificates::CertificateError;
 use ledger::Ledger;
 use nodes::{Nodes, SERVERS};
 use progress::ProgressGate;

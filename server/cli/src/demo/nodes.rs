@@ -310,8 +310,9 @@ fn file_error(path: &Path, why: io::Error) -> DemoError {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use jetwake_tokio::internals::Clock;
+
+    use super::*;
 
     #[test]
     fn a_missing_program_is_named_and_the_ports_differ() {

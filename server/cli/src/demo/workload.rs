@@ -283,8 +283,9 @@ fn unreadable(file: &Path, why: &std::io::Error) -> DemoError {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::collections::BTreeSet;
+
+    use super::*;
 
     fn all(source: Source) -> Vec<Outgoing> {
         let mut messages =

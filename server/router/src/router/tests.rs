@@ -192,6 +192,7 @@ fn conversations_match_nats_servers_however_the_input_is_split() {
         ("HPUB a 3 2|", "-ERR 'Parser Error'|", true),
         ("PUB a 99999999999999999999|", "-ERR 'Parser Error'|", true),
         ("GET / HTTP/1.1|PING|", "-ERR 'Unknown Protocol Operation'|", true),
+        (r#"CONNECT {"VERBO\u017fE":false}|SUB a 1|"#, "", false),
         (r#"CONNECT {"protocol":2}|"#, "-ERR 'invalid client protocol'|", true),
         (&long, "-ERR 'maximum control line exceeded'|", true),
     ];

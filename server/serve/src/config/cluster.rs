@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jetwake::internals::formation::Route;
+use jetwake_net::internals::can_be_certified;
 use jetwake_net::internals::discovery::{CheckCertificate, Routing, own_address};
 use jetwake_net::transport::tls::TlsFiles;
-use jetwake_net::internals::can_be_certified;
 use jetwake_tokio::internals::set_routing;
 use jetwake_tokio::settings::ServerConfig;
 use x509_parser::parse_x509_certificate;

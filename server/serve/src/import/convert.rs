@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use jetwake_import::internals::{Board, Conversion};
-use jetwake_import::ConvertedStream;
 use jetwake_disk::internals::Owner;
+use jetwake_import::ConvertedStream;
+use jetwake_import::internals::{Board, Conversion};
 use jetwake_tokio::internals::Clock;
 
 use super::{Hold, Importer, Local, with_connections};

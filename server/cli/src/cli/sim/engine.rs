@@ -3,8 +3,8 @@
 use jetwake::command::Command;
 use jetwake::event::Event;
 use jetwake::ids::GroupName;
-use jetwake_sim::internals::engine::{Engine, Files, Started};
 use jetwake_disk::internals::simulation::SimulatedDisk;
+use jetwake_sim::internals::engine::{Engine, Files, Started};
 
 struct Segments(SimulatedDisk);
 
