@@ -650,8 +650,12 @@ fn a_client_connection_without_a_meta_group_serves_info_and_advisories() {
     servers.wait(SECOND * 5);
     assert_eq!(servers.received(subject).len(), 1);
 
-    let probe = servers.request("$JS.API.INFO", "NATS/1.0\r\nJetwake-Probe: 1\r\n\r\n", "");
-    assert_eq!(code(&json(&probe.expect("a response"))), Some(10003));
+    // Every node answers the probe of a node that starts.
+    servers.listen("probed", "");
+    servers.client_send("$JS.API.INFO", "probed", "NATS/1.0\r\nJetwake-Probe: 1\r\n\r\n", "");
+    servers.wait(SECOND);
+    let codes = Vec::from_iter(servers.received("probed").iter().map(|answer| code(&json(answer))));
+    assert_eq!(codes, [Some(10003); 3]);
 }
 
 #[test]
