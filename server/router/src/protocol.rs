@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use crate::Limits;
-use crate::go_json::repair_json;
+use crate::go_json::{fold_key, repair_json};
 
 /// A message, borrowed from the input that it arrived in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -324,8 +324,10 @@ impl Connect {
         let json = repair_json(json);
         let fields: Map<String, Value> = serde_json::from_str(&json).ok()?;
         let fields = fields.into_iter().filter(|(_, value)| !value.is_null());
-        serde_json::from_value(fields.map(|(key, value)| (key.to_lowercase(), value)).collect())
-            .ok()
+        serde_json::from_value(
+            fields.map(|(key, value)| (String::from_iter(fold_key(&key)), value)).collect(),
+        )
+        .ok()
     }
 }
 
