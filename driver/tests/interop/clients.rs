@@ -170,12 +170,14 @@ async fn refusals(client: &Client) {
         ("STREAM.DELETE.ORDERS", json!({}), 10003),
         ("CONSUMER.LIST.ORDERS", json!({}), 10003),
         ("CONSUMER.NAMES.NONE", json!({}), 10059),
-        ("WHAT.IS.THIS", json!({}), 10003),
+        ("STREAM.WHAT.IS.THIS", json!({}), 10003),
     ] {
         let refused = api(client, subject, &payload).await.expect_err(subject);
         assert_eq!(refused["err_code"], code, "{subject}: {refused}");
     }
-    assert_contains(publish(client, "no.stream", "").await.unwrap_err(), "no responders");
+    for subject in ["no.stream", "$JS.API.WHAT.IS.THIS"] {
+        assert_contains(publish(client, subject, "").await.unwrap_err(), "no responders");
+    }
     // The server accepts this from a client, but not inside the leader's append entry.
     let mut largest = noise(&mut Random::new(1), client.max_payload());
     let refused = publish(client, "bills", largest.clone()).await.expect_err("too large for peers");
