@@ -28,6 +28,12 @@ pub fn route(
     request: &Request,
     peers: &dyn Fn() -> BTreeMap<String, String>,
 ) -> Result<GroupId, String> {
+    // A publish would disturb the comparison of a new stream with its origin.
+    if matches!(request, Request::Publish { .. }) && node.pool.home.groups.out.clients.is_importing
+    {
+        let why = "this server converts or imports streams";
+        return Err(error(ApiError::CLUSTER_NOT_AVAIL, why, ""));
+    }
     let group = if request.is_rescue() { Some(GroupId(0)) } else { names.group(name) };
     let text = || String::from_utf8_lossy(name);
     if let Some(group) = group {

@@ -47,6 +47,7 @@ mod lone_commit;
 mod memory_lane;
 mod migrate;
 mod outage;
+mod ownership;
 mod pages;
 mod parity;
 mod placement;
@@ -155,6 +156,14 @@ pub enum DiskError {
         found: String,
         /// The name of the server that tried to open the directory.
         expected: String,
+    },
+    /// The directory's groups do not fit the server's name, or need peers that it lacks.
+    #[error("data directory {}: {why}", folder.display())]
+    Unfit {
+        /// The data directory.
+        folder: PathBuf,
+        /// The reason and its remedy.
+        why: String,
     },
     /// No copy of the index is intact, and there are no peers to recover from.
     #[error(
@@ -294,7 +303,10 @@ impl Disk {
     ) -> Result<(Self, Vec<Opened>), DiskError> {
         let dir = DataDir::open(dir)?;
         let key = DataKey::unlock(dir.path(), encryption)?;
-        owner.map_or(Ok(()), |owner| dir.claim(owner.name))?;
+        let is_named = data_dir::owner(dir.path()).is_some();
+        if let Some(owner) = owner.filter(|_| is_named) {
+            dir.claim(owner.name)?;
+        }
         migrate::run(&dir, groups)?;
         let volume = dir.volume(key.as_ref().map(DataKey::cipher))?;
         dir.set_format(key.as_ref())?;
@@ -320,6 +332,13 @@ impl Disk {
         let (sizes, slices) = (Sizes::of(volume.space()), volume.slices());
         let alone = owner.is_some_and(|owner| owner.alone);
         let mut engine = Engine::start_as(volume, sizes, groups, out, alone)?;
+        if let Some(owner) = owner.filter(|_| !is_named) {
+            ownership::check_first_name(dir.path(), &engine, owner.name)?;
+            dir.claim(owner.name)?;
+        }
+        if alone {
+            ownership::check_alone(dir.path(), &engine, groups)?;
+        }
         unclaimed::warn(dir.path(), engine.state(), groups);
         let open = |(id, name)| engine.open_group(GroupId(id), name, false);
         let opened = (0..).zip(groups).map(open).collect();

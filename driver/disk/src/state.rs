@@ -17,6 +17,8 @@ use crate::segment::{Extent, Position, Seed};
 /// Follows the name of a group that was set aside, and precedes a number. No node can open such a
 /// group, because a valid name has no dot.
 pub(crate) const ASIDE: &str = ".aside-";
+/// The name of the meta group.
+pub(crate) const META_GROUP: &str = "_meta_";
 
 /// Appends a value's postcard encoding to `out`.
 pub(crate) fn encode<T: Serialize>(value: &T, out: Vec<u8>) -> Vec<u8> {
@@ -260,7 +262,7 @@ impl State {
 
 impl Group {
     pub(crate) fn is_meta(&self) -> bool {
-        self.name == "_meta_"
+        self.name == META_GROUP
     }
 
     /// Whether this is the group of a stream in a settings file, which is named `S-` and a hash.

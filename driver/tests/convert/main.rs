@@ -14,12 +14,15 @@ mod rig;
 #[path = "../support/mod.rs"]
 mod support;
 
+use std::process::Command;
 use std::time::Duration;
 
 use serde_json::json;
 
 use rig::{ALL, Cluster, api, describe, publish, unpack};
-use support::{Ports, Processes, Run, assert_contains, eventually, jetwake, node_name, utf8};
+use support::{
+    Ports, Processes, Run, assert_contains, eventually, example, jetwake, node_name, utf8,
+};
 
 const CONVERTED: &str = "\
 converted stream EMPTY: 0 messages
@@ -29,6 +32,7 @@ converted stream PAIR: 40 messages
 converted stream PURGED: 0 messages
 converted stream SEALED: 0 messages
 ";
+const GROUP_OF_PAIR: &str = "S-BuEOAZjl";
 
 #[tokio::test]
 async fn a_killed_cluster_keeps_its_streams_and_consumers() {
@@ -157,6 +161,12 @@ async fn a_lost_disk_stops_only_the_streams_without_a_majority() {
     cluster.assert_old_streams(&["PAIR"]);
     let client = cluster.serve().await;
     assert_eq!(describe(&client, "ORDERS").await, cluster.expected["ORDERS"]);
+
+    // The operator gives the stream up, or has saved it as a backup.
+    cluster.kill_all();
+    cluster.check(0, &["--discard", GROUP_OF_PAIR]).succeeds();
+    assert_eq!(cluster.convert(0), CONVERTED.replace("converted stream PAIR: 40 messages\n", ""));
+    cluster.assert_old_streams(&[]);
 }
 
 #[tokio::test]
@@ -171,6 +181,10 @@ async fn wrong_use_is_refused_and_loses_nothing() {
     convert("n3", "n3").fails(1, "has 3 replicas: give the routes");
     convert("n4", "n3").fails(1, "this is the data directory of server \"n3\"");
     convert("n1", "n1").fails(1, "encrypted");
+    cluster.check(0, &["--discard", GROUP_OF_PAIR]).fails(1, "a node may still use it");
+    let settings = cluster.path("n3.toml");
+    std::fs::write(&settings, "name = \"n3\"\n[[stream]]\n").unwrap();
+    jetwake(&["convert", "-c", utf8(&settings)]).run().fails(1, "from-node.md");
 
     // Two servers are a quorum, but the third may have the only copy of a stream.
     [0, 1].into_iter().for_each(|server| cluster.start(server, "convert"));
@@ -178,6 +192,9 @@ async fn wrong_use_is_refused_and_loses_nothing() {
     cluster.logs(0, "waiting for all servers to run `jetwake convert`; so far: n2, n1").await;
     cluster.logs(2, "Server is ready").await;
     cluster.command(2, "convert").run().fails(1, "in use by another node");
+    // An old publisher still has the address of the route.
+    let flags = ["--insecure-plaintext", "--patience", "2s", "--node", &cluster.route(0)];
+    jetwake(&["pub", "JOBS", "JOBS", "early"]).args(flags).run().fails(1, "converts or imports");
     cluster.kill_all();
 
     assert_eq!(cluster.convert(0), CONVERTED);
@@ -194,7 +211,9 @@ async fn a_single_node_of_format_2_needs_no_meta_group() {
         let port = address.rsplit(':').next().unwrap();
         jetwake(&[command, "--name", name, "--port", port, "--dir", utf8(&dir)])
     };
-    command("convert", "other").run().fails(1, "\"other\" is no member of its streams");
+    for step in ["convert", "serve"] {
+        assert_refused(&mut processes, command(step, "other"), "\"other\" is no member").await;
+    }
     let converted = command("convert", "n1").run().succeeds();
     assert_eq!(converted, "converted stream A: 94 messages\nconverted stream B: 3 messages\n");
     assert_eq!(command("convert", "n1").run().succeeds(), converted);
@@ -206,4 +225,35 @@ async fn a_single_node_of_format_2_needs_no_meta_group() {
     let expected = expected.map(|sequence| (sequence, format!("message {sequence}")));
     assert_eq!(rig::payloads(&stream), Vec::from_iter(expected));
     assert_eq!(stream["config"]["num_replicas"], 1);
+}
+
+#[tokio::test]
+async fn a_server_without_routes_founds_no_cluster_on_a_replica_of_one() {
+    let (mut processes, ports) = (Processes::new(node_name), Ports::claim());
+    for (own, other) in [(0, 1), (1, 0)] {
+        let settings = format!(
+            "name = {:?}\nlisten = {:?}\ndir = {:?}\ninsecure_plaintext = true\n\
+             [peers]\n{} = {:?}\n[[stream]]\nname = \"A\"\nsubjects = [\"a\"]\n",
+            node_name(own),
+            ports.address(own),
+            processes.dir(own),
+            node_name(other),
+            ports.address(other),
+        );
+        let file = processes.path(&format!("{own}.toml"));
+        std::fs::write(&file, settings).unwrap();
+        processes.launch(own, Command::new(example("server")).arg(file));
+    }
+    let nodes = format!("{},{}", ports.address(0), ports.address(1));
+    jetwake(&["pub", "A", "a", "one", "--insecure-plaintext", "--node", &nodes]).run().succeeds();
+    [0, 1].into_iter().for_each(|node| processes.kill(node));
+
+    let serve = jetwake(&["serve", "--name", "n1", "-p", "-1", "--dir", utf8(&processes.dir(0))]);
+    assert_refused(&mut processes, serve, "has 2 replicas: give the routes").await;
+}
+
+async fn assert_refused(processes: &mut Processes, mut server: Command, why: &str) {
+    processes.launch(0, &mut server);
+    assert_eq!(processes.process_mut(0).exit_code(), Some(1));
+    processes.logs(0, why).await;
 }

@@ -9,7 +9,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
 use crate::support::{
-    Ports, Processes, Run, deref_to_processes, ensure, eventually, jetwake, node_name, utf8,
+    Ended, Ports, Processes, Run, deref_to_processes, ensure, eventually, jetwake, node_name, utf8,
 };
 
 pub(crate) const ALL: [usize; 3] = [0, 1, 2];
@@ -50,10 +50,18 @@ impl Cluster {
         if server < 2 { flags.into() } else { Vec::new() }
     }
 
+    pub(crate) fn route(&self, server: usize) -> String {
+        format!("{}={}", node_name(server), self.ports.address(3 + server))
+    }
+
+    /// Runs `jetwake check` on the directory of a stopped server.
+    pub(crate) fn check(&self, server: usize, flags: &[&str]) -> Ended {
+        jetwake(&["check", utf8(&self.dir(server))]).args(self.key(server)).args(flags).run()
+    }
+
     /// `serve` or `convert`, which take the same flags.
     pub(crate) fn command(&self, server: usize, command: &str) -> Command {
-        let routes =
-            ALL.map(|peer| format!("{}={}", node_name(peer), self.ports.address(3 + peer)));
+        let routes = ALL.map(|peer| self.route(peer));
         let (address, config) = (self.ports.address(server), self.path("serve.conf"));
         let mut command = jetwake(&[command, "-c", utf8(&config), "--insecure-plaintext"]);
         command.args(["--name", &node_name(server), "--dir", utf8(&self.dir(server))]);
@@ -104,8 +112,7 @@ impl Cluster {
     pub(crate) fn assert_old_streams(&self, expected: &[&str]) {
         let mut names = BTreeSet::new();
         for server in ALL {
-            let listing = jetwake(&["check", utf8(&self.dir(server))]).args(self.key(server)).run();
-            let listing = listing.succeeds();
+            let listing = self.check(server, &[]).succeeds();
             let streams = listing.lines().filter_map(|line| line.split_once(" (group S-"));
             let old = streams.filter(|(_, group)| group.find(')') == Some(8));
             names.extend(old.map(|(stream, _)| stream.replace("stream ", "")));

@@ -130,6 +130,11 @@ async fn the_threads_share_their_freed_memory_under_a_small_budget() {
     assert!(sizes[0] + 4 * 64 < sizes[1], "{sizes:?} MiB");
 }
 
+#[test]
+fn the_test_of_a_configuration_refuses_a_limit_that_would_prevent_the_start() {
+    jetwake(&["serve", "-t", "--limit", "message=64MiB"]).run().fails(1, "limits.message");
+}
+
 #[tokio::test]
 async fn a_memory_budget_limits_the_streams_in_memory_and_shows_its_parts() {
     let mut servers = Servers::new();

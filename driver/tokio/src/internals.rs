@@ -9,7 +9,7 @@ pub use crate::settings::check::check;
 pub use crate::settings::file::read_keys;
 pub use crate::settings::jetstream::quotas;
 pub use crate::settings::limits::{set_limit, set_timer};
-pub use crate::settings::node::transport_settings;
+pub use crate::settings::node::{check_core, transport_settings};
 pub use crate::settings::paths::resolve_path;
 pub use crate::settings::server_config::{DEFAULT_CLUSTER, set_accounts, set_routing};
 

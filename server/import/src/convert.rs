@@ -15,7 +15,6 @@ mod servers;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use jetwake::ids::PeerId;
 use jetwake::time::Time;
 use jetwake_disk::internals::Owner;
 use jetwake_disk::internals::check::{SettledReplica, copy_configured, discard_configured};
@@ -77,6 +76,11 @@ impl From<DiskError> for ImportError {
 }
 
 impl Conversion {
+    /// Whether a conversion has run in this data directory. Its old streams then belong to no node any more.
+    pub fn has_run(dir: &Path) -> bool {
+        dir.join(JOURNAL).exists()
+    }
+
     /// Copies and reads the old replicas in the data directory of a server that has not started.
     ///
     /// # Errors
@@ -87,9 +91,7 @@ impl Conversion {
         encryption: Option<Encryption>,
         now: Time,
     ) -> Result<Self> {
-        // A directory that names no server yet must not get a wrong name.
-        let known = jetwake_disk::internals::owner(dir).map(|_| owner);
-        let replicas = copy_configured(dir, known, encryption.as_ref(), &dir.join(COPIES))?;
+        let replicas = copy_configured(dir, owner, encryption.as_ref(), &dir.join(COPIES))?;
         let path = dir.join(JOURNAL);
         let journal = match read(&path, MAX_STATE)? {
             Some(json) => parse_json(&json).at(&path)?,
@@ -104,7 +106,7 @@ impl Conversion {
             replicas: replicas.into_iter().collect(),
             journal,
         };
-        if let Some(why) = this.obstacle(owner.name, known.is_some()) {
+        if let Some(why) = this.obstacle() {
             this.remove_copies()?;
             return Err(ImportError::at(dir, why));
         }
@@ -116,14 +118,7 @@ impl Conversion {
     }
 
     /// The reason why the server must not start.
-    fn obstacle(&self, server: &str, is_owner: bool) -> Option<String> {
-        let mut members = self.replicas.values().flat_map(|copy| &copy.state.members).peekable();
-        let me = PeerId::from_name(server);
-        if !is_owner && members.peek().is_some() && !members.any(|member| *member == me) {
-            return Some(format!(
-                "{server:?} is no member of its streams: give the name that the node had"
-            ));
-        }
+    fn obstacle(&self) -> Option<String> {
         self.replicas.iter().find_map(|(group, SettledReplica { state, .. })| {
             let (name, size) = (state.stream.as_ref().unwrap_or(group), state.size);
             let complete = self.journal.complete.get(group);

@@ -23,8 +23,8 @@ use jetwake::options::AccountOptions;
 use jetwake_auth::internals::{AllowedAlgorithms, CalloutSettings, KeyKind, PublicKey};
 use jetwake_router::{AccountSubjects, Limits, Role};
 use jetwake_tokio::disk::KeySources;
-use jetwake_tokio::internals::{DEFAULT_CLUSTER, MemoryBudget};
-use jetwake_tokio::settings::JetStream;
+use jetwake_tokio::internals::{DEFAULT_CLUSTER, MemoryBudget, check_core};
+use jetwake_tokio::settings::{JetStream, SettingsError};
 
 pub(crate) use self::access::{ClientTls, Credentials, Login};
 use self::account::Account;
@@ -357,7 +357,9 @@ impl Config {
     pub fn check(&self) -> Result<(), ServeError> {
         self.check_clients()?;
         crate::login::Gate::new(self)?;
-        self.node_config()?;
+        if let Some(node) = self.node_config()? {
+            check_core(&node).map_err(SettingsError::from)?;
+        }
         if let Some(mode) = &self.operator {
             self.check_operators(None)?;
             crate::operator::Books::check(mode)?;

@@ -17,7 +17,7 @@ use crate::{Disk, DiskError, migrate};
 /// As [`check_encrypted`](super::check_encrypted), or `dir` belongs to another server.
 pub fn copy_configured(
     dir: &Path,
-    owner: Option<Owner<'_>>,
+    owner: Owner<'_>,
     encryption: Option<&Encryption>,
     to: &Path,
 ) -> Result<Vec<(String, SettledReplica)>, DiskError> {
@@ -27,7 +27,7 @@ pub fn copy_configured(
         Inspection::of(dir, encryption)?;
     }
     // A start converts format 2, and records in each group what the disk has lost.
-    drop(Disk::open_with(dir, owner, encryption, &[], drop)?);
+    drop(Disk::open_with(dir, Some(owner), encryption, &[], drop)?);
     if to.exists() {
         std::fs::remove_dir_all(to).map_err(|error| DiskError::io(to, error))?;
     }
@@ -43,7 +43,7 @@ pub fn copy_configured(
     names.into_iter().map(settle).collect()
 }
 
-/// Deletes the replica of such a stream, after another stream has replaced it.
+/// Like [`discard`](super::discard), but also deletes the replica of such a stream.
 ///
 /// # Errors
 /// As [`discard`](super::discard).

@@ -11,6 +11,14 @@ use super::ServerConfig;
 use super::capacity::capacity;
 use super::jetstream::quotas;
 
+/// Checks what the core checks at its start.
+///
+/// # Errors
+/// [`ConfigError`] names the field.
+pub fn check_core(server: &ServerConfig) -> Result<(), ConfigError> {
+    server.core(0)?.validate().map_err(|error| server.name_field(error))
+}
+
 impl ServerConfig {
     /// Builds the core's configuration. The meta group follows the other groups.
     pub(crate) fn core(&self, seed: u64) -> Result<Config, ConfigError> {

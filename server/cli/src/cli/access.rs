@@ -1,6 +1,6 @@
 //! The flags that clients use to find nodes and authenticate to them.
 //!
-//! Only [`AccessArguments`] reads the environment. `node` and `adopt` use [`TlsArguments`] alone,
+//! Only [`AccessArguments`] reads the environment. Servers use [`TlsArguments`] alone,
 //! so a client's variables never reach a server's settings.
 
 use std::path::PathBuf;

@@ -9,6 +9,7 @@ use anyhow::anyhow;
 use clap::Args;
 use jetwake_disk::internals::check;
 use jetwake_disk::internals::check::{StreamReplica, check_encrypted};
+use jetwake_import::internals::Conversion;
 use jetwake_serve::Config;
 use jetwake_serve::internals::data_dir;
 
@@ -49,7 +50,8 @@ pub(super) struct CheckArguments {
     #[arg(long, value_name = "NEWDIR", requires = "backup", conflicts_with_all = ["salvage", "export", "discard"])]
     to: Option<PathBuf>,
 
-    /// Delete this group for good. It must be set aside, or have no assignment.
+    /// Delete this group for good. It must be set aside, have no assignment, or be a stream that
+    /// `jetwake convert` has left.
     #[arg(long, value_name = "GROUP", group = "action")]
     discard: Option<String>,
 
@@ -88,7 +90,10 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<(), Failure> {
         return back_up(&mut StreamReplica::open(dir, group, encryption.as_ref())?, to);
     }
     if let Some(group) = discard {
-        check::discard(dir, group, encryption.as_ref())?;
+        match Conversion::has_run(dir) {
+            true => check::discard_configured(dir, group, encryption.as_ref())?,
+            false => check::discard(dir, group, encryption.as_ref())?,
+        }
         return Ok(writeln!(stdout(), "discarded group {}", printable(group))?);
     }
     let checked = check_encrypted(dir, salvage.as_deref(), encryption.as_ref())?;

@@ -68,7 +68,7 @@ fn filter(level: LevelFilter) -> Targets {
 #[derive(Args)]
 pub(super) struct LogArguments {
     /// The log level on stderr: off, error, warn, info, debug or trace [default: info for `serve`,
-    /// `node` and `adopt`, otherwise warn] [env: JETWAKE_LOG]
+    /// `convert`, `import` and `adopt`, otherwise warn] [env: JETWAKE_LOG]
     #[arg(long, global = true, value_name = "LEVEL")]
     log: Option<LevelFilter>,
 

@@ -98,6 +98,7 @@ enum Command {
     #[cfg(feature = "nats")]
     Move(Box<moving::MoveArguments>),
     #[command(about = convert::ABOUT, long_about = convert::LONG_ABOUT, after_help = convert::EXAMPLE)]
+    #[command(mut_arg("in_memory", |flag| flag.hide(true)), mut_arg("signal", |flag| flag.hide(true)))]
     Convert(Box<serve::ServeArguments>),
     Check(check::CheckArguments),
     DeclareRestore(declare_restore::DeclareRestoreArguments),

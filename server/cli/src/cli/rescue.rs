@@ -35,7 +35,7 @@ const REPEAT_AFTER: Duration = Duration::from_secs(10);
 /// rescue keeps only what one running replica has. The other replicas set their data aside, and copy
 /// that one.
 ///
-/// Name a `jetwake serve` or the NATS server of a leaf with --server, as an operator's user, or a
+/// Name a `jetwake serve` with --server, as an operator's user, or a
 /// node's cluster port with --node. The exit status is 1 while a group has no leader, or a conflict.
 #[derive(Args)]
 pub(super) struct RescueArguments {

@@ -214,6 +214,9 @@ fn monitor(text: &str) -> Result<Monitor, String> {
     Ok(Monitor { host: (!host.is_empty()).then(|| host.into()), port: port(number)? })
 }
 
+const NOT_TOML: &str = "the file needs the format of nats.conf, not TOML: docs/procedures/from-node.md \
+has the keys for a node's settings";
+
 impl ServeArguments {
     /// Combines the configuration file with the flags.
     pub(super) fn load(&self) -> Result<Config, Failure> {
@@ -227,7 +230,11 @@ impl ServeArguments {
             config.jetstream = None;
         }
         if let Some(file) = &self.config {
-            config.read(&flag_path("config", file)?)?;
+            let is_toml = file.extension().is_some_and(|extension| extension == "toml");
+            config.read(&flag_path("config", file)?).map_err(|error| match is_toml {
+                true => anyhow::anyhow!("{error}; {NOT_TOML}").into(),
+                false => Failure::from(error),
+            })?;
         }
         self.addr.iter().for_each(|host| config.set_host(host));
         config.port = match self.port {

@@ -174,9 +174,9 @@ impl Config {
     pub(crate) fn route_warnings(&self) -> Option<String> {
         let listen = self.cluster.listen.as_ref().or(self.own_route())?;
         if !self.is_clustered() {
-            let more = if self.nats_defaults { "" } else { ", and set JETWAKE_NATS_DEFAULTS=true" };
+            let more = if self.nats_defaults { "" } else { ", and JETWAKE_NATS_DEFAULTS=true" };
             return Some(format!(
-                "this server runs alone, and does not listen on {listen}: to make it a seed, name it in its own routes{more}"
+                "this server runs alone, and does not listen on {listen}: a seed needs cluster.listen and a route to itself{more}"
             ));
         }
         let who = match self.cluster.authorization {
