@@ -212,7 +212,8 @@ fn the_log_has_the_storage_engines_warnings_with_control_characters_escaped() {
         fs::create_dir(&dir).expect("a directory");
         Command::new("tar").args(["-xzf", archive, "-C"]).arg(&dir).run().succeeds();
         fs::write(dir.join("store/keyspaces").join(stray), "").expect("a file");
-        let mut command = jetwake(&["serve", "--until-stdin-closes", "--port", "-1"]);
+        let mut command =
+            jetwake(&["serve", "--until-stdin-closes", "--name", "n1", "--port", "-1"]);
         server.launch_server(0, command.args(["--log-format", format, "--dir"]).arg(dir));
         server.stop(0);
         server.log(0)

@@ -17,11 +17,13 @@ mod support;
 use std::process::Command;
 use std::time::Duration;
 
+use jetwake::event::Request;
 use serde_json::json;
 
 use rig::{ALL, Cluster, api, describe, publish, unpack};
 use support::{
-    Ports, Processes, Run, assert_contains, eventually, example, jetwake, node_name, utf8,
+    Ports, Processes, Run, assert_contains, connect_to_node, eventually, example, jetwake,
+    node_name, utf8,
 };
 
 const CONVERTED: &str = "\
@@ -188,13 +190,14 @@ async fn wrong_use_is_refused_and_loses_nothing() {
 
     // Two servers are a quorum, but the third may have the only copy of a stream.
     [0, 1].into_iter().for_each(|server| cluster.start(server, "convert"));
-    cluster.start(2, "serve");
     cluster.logs(0, "waiting for all servers to run `jetwake convert`; so far: n2, n1").await;
+    // An old publisher still has the address of the route.
+    let early = Request::Publish { subject: "JOBS".into(), header: "".into(), payload: "".into() };
+    let answer = connect_to_node(&cluster.route(0)).await.request("JOBS", &early).await;
+    assert_contains(format!("{answer:?}"), "converts or imports");
+    cluster.start(2, "serve");
     cluster.logs(2, "Server is ready").await;
     cluster.command(2, "convert").run().fails(1, "in use by another node");
-    // An old publisher still has the address of the route.
-    let flags = ["--insecure-plaintext", "--patience", "2s", "--node", &cluster.route(0)];
-    jetwake(&["pub", "JOBS", "JOBS", "early"]).args(flags).run().fails(1, "converts or imports");
     cluster.kill_all();
 
     assert_eq!(cluster.convert(0), CONVERTED);
