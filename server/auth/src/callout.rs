@@ -38,7 +38,7 @@ pub struct ServerDescription {
     pub tags: Vec<String>,
 }
 
-/// A message for [`CALLOUT_SUBJECT`](crate::CALLOUT_SUBJECT).
+/// A message for [`CALLOUT_SUBJECT`](crate::internals::CALLOUT_SUBJECT).
 #[non_exhaustive]
 pub struct Request {
     /// The key that the response must name. No other request has it, so no response can be replayed.
