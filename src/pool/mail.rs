@@ -156,7 +156,7 @@ impl Pool {
         let mut gone = core::mem::take(&mut batch.changes.gone);
         inject_bug!(self.home.groups.config.limits, ErasedBeforeShardCloses, {
             for name in gone.drain(..).flat_map(crate::ids::GroupName::new) {
-                self.home.groups.out.push(crate::Command::EraseGroup(name));
+                self.home.groups.out.push(crate::command::Command::EraseGroup(name));
             }
         });
         self.tell_workers(|| ToShard::Assignments(batch.clone().into()));
