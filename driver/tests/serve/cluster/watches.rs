@@ -25,8 +25,10 @@ async fn watches_go_on_without_a_missed_heartbeat_or_update() {
         let leader: usize = leader[1..].parse().unwrap();
 
         let mut context = jetstream::new(servers.client((leader + 1) % 3).await);
-        context.set_timeout(std::time::Duration::from_secs(1));
         let bucket = eventually("the bucket", async || context.get_key_value("B").await).await;
+        // Only the requests that are repeated give up early.
+        context.set_timeout(std::time::Duration::from_secs(1));
+        let hasty = eventually("the bucket", async || context.get_key_value("B").await).await;
         // The first has received nothing when its server goes, and so cannot name a position.
         let mut idle = bucket.watch("idle").await.unwrap();
         let mut busy = bucket.watch("busy").await.unwrap();
@@ -47,11 +49,11 @@ async fn watches_go_on_without_a_missed_heartbeat_or_update() {
         servers.process(leader).signal(signal);
         let first = last + 1;
         for key in ["busy", "idle", "busy"] {
-            last = eventually("a write", async || bucket.put(key, "after".into()).await).await;
+            last = eventually("a write", async || hasty.put(key, "after".into()).await).await;
         }
         // A write whose ack was lost is there twice.
         for revision in first..=last {
-            let get = async || bucket.stream.get_raw_message(revision).await;
+            let get = async || hasty.stream.get_raw_message(revision).await;
             if eventually("the message", get).await.subject.ends_with("idle") {
                 let entry = timeout(PATIENCE, idle.next()).await.unwrap().unwrap();
                 assert_eq!(entry.unwrap().revision, revision);
