@@ -229,11 +229,20 @@ impl<'a> Frame<'a> {
             Self::ServerId(id) => write(18, Space::GLOBAL, 0, &[id]),
             Self::RevokePulls(space, puller) => write(22, space, 0, &[&puller.to_le_bytes()]),
             Self::RemotePull(notice) => {
-                let Notice { space, inbox, subject, user, lifetime, is_ended, is_relayed } = notice;
+                let Notice {
+                    space,
+                    inbox,
+                    subject,
+                    published,
+                    user,
+                    lifetime,
+                    is_ended,
+                    is_relayed,
+                } = notice;
                 let flags = u8::from(is_ended) | u8::from(is_relayed) << 1;
                 let millis = lifetime.unwrap_or_default().as_millis() as u64;
-                let fields = [inbox, subject, user, &millis.to_le_bytes()];
-                write(23, space, flags, &fields[..3 + usize::from(lifetime.is_some())]);
+                let fields = [inbox, subject, published, user, &millis.to_le_bytes()];
+                write(23, space, flags, &fields[..4 + usize::from(lifetime.is_some())]);
             }
             Self::Connections(Category { space, kind }, ConnectionCount { count, newest }) => {
                 let kind = if kind == Kind::Client { 19 } else { 21 };
@@ -324,6 +333,7 @@ impl<'a> Frame<'a> {
                 space,
                 inbox: next()?,
                 subject: next()?,
+                published: next()?,
                 user: next()?,
                 lifetime: (next().and_then(|field| field.try_into().ok()))
                     .map(|millis| Duration::from_millis(u64::from_le_bytes(millis))),

@@ -5,6 +5,7 @@
 //! a connection of the same user that may no longer make them. A pull that may no longer leave has *ended* for all
 //! users. A new pull with the same subject and inbox replaces the old one.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +19,8 @@ use crate::accounts::Space;
 use crate::connection::ConnectionKey;
 use crate::envelope::Envelope;
 use crate::subjects::{
-    ACK, NEXT_AFTER_ACK, SERVICE_REPLY, consumer_of, is_for_jetstream, is_pull, without_gateway,
+    ACK, NEXT_AFTER_ACK, SERVICE_REPLY, consumer_of, is_for_jetstream, is_pull,
+    without_ack_numbers, without_gateway,
 };
 
 /// The time that a pull may need to reach its consumer, and its last delivery to return.
@@ -29,21 +31,44 @@ const MAX_BYTES: usize = 4 << 20;
 const PULL_BYTES: usize = 256;
 const HEARTBEAT: &[u8] = b"NATS/1.0 100";
 
-/// Reads the batch and the expiry in the body of a request, if that names a batch.
-fn read_body(body: &[u8]) -> Option<(i64, Option<Duration>)> {
-    let is_batch = |word: &[u8; 5]| word.eq_ignore_ascii_case(b"batch");
-    let names_batch = match body.trim_ascii_start().first()? {
-        b'{' => body.array_windows().any(is_batch),
-        first => first.is_ascii_digit() || *first == b'+',
-    };
+/// Whether a body may ask a consumer for several messages. Parsers differ on unusual JSON, so the key suffices.
+fn may_ask_for_batch(body: &[u8]) -> bool {
+    let is_batch = |word: &[u8; 7]| word.eq_ignore_ascii_case(br#""batch""#);
+    let is_escaped_letter = |text: &[u8; 5]| matches!(text, [b'\\', b'u', b'0', b'0', b'4'..=b'7']);
+    match body.trim_ascii() {
+        json @ [b'{', ..] => {
+            json.array_windows().any(is_batch) || json.array_windows().any(is_escaped_letter)
+        }
+        number @ [b'0'..=b'9' | b'+', ..] => str::from_utf8(number)
+            .is_ok_and(|text| text.parse::<u64>().is_ok_and(|batch| batch > 1)),
+        _ => false,
+    }
+}
+
+/// The expiry in a pull's body, if every server reads the same.
+fn expiry_in(body: &[u8]) -> Option<Duration> {
     let decode =
         |body: Vec<u8>| PullRequest::decode(&body.into(), &jetwake::Limits::default()).ok();
     // nats-server takes the keys in any case, and jetwake does not.
-    let folded = decode(names_batch.then(|| body.to_ascii_lowercase())?)?;
+    let folded = decode(body.to_ascii_lowercase())?;
     let is_plain = !body.iter().any(u8::is_ascii_uppercase)
         || decode(body.into()).is_some_and(|exact| exact.expires == folded.expires);
-    let expires = u64::try_from(folded.expires).ok().filter(|nanos| is_plain && *nanos > 0);
-    Some((folded.batch, expires.map(Duration::from_nanos)))
+    let nanos = u64::try_from(folded.expires).ok().filter(|nanos| is_plain && *nanos > 0);
+    nanos.map(Duration::from_nanos)
+}
+
+/// One subject for all acks to a consumer, and any other subject as it is.
+pub(crate) fn for_all_acks(subject: &[u8]) -> Cow<'_, [u8]> {
+    match subject.starts_with(ACK) {
+        true => [without_ack_numbers(subject), b".1.1.1.1.1"].concat().into(),
+        false => subject.into(),
+    }
+}
+
+/// Whether a client's permissions allow a pull with this subject. An ack that pulls may be a permitted response.
+fn may_pull(client: &Client, subject: &[u8]) -> bool {
+    let may_respond = || client.user().is_some_and(|user| user.permissions.responses.is_some());
+    client.may_publish(subject) || subject.starts_with(ACK) && may_respond()
 }
 
 /// What the servers tell each other of a pull.
@@ -52,6 +77,8 @@ pub(crate) struct Notice<'a> {
     pub(crate) space: Space,
     pub(crate) inbox: &'a [u8],
     pub(crate) subject: &'a [u8],
+    /// The subject to which its user's permissions apply. That of a leaf connection is not yet mapped.
+    pub(crate) published: &'a [u8],
     pub(crate) user: &'a [u8],
     /// The time after which no delivery comes, unless the pull never expires.
     pub(crate) lifetime: Option<Duration>,
@@ -62,15 +89,17 @@ pub(crate) struct Notice<'a> {
 
 impl<'a> Notice<'a> {
     /// Describes a user's request, if that is a pull. The other side may import a consumer under any subject, so a
-    /// request for several messages counts too.
+    /// request that may ask for several messages counts too.
     pub(crate) fn of_request(request: &Envelope<'a>, user: &'a [u8]) -> Option<Self> {
         let is_named = is_pull(&request.to, request.payload);
         let body = request.payload.strip_prefix(NEXT_AFTER_ACK).unwrap_or(request.payload);
-        let (batch, expires) = read_body(body).unwrap_or_default();
-        (is_named || batch > 1).then_some(Self {
+        let may_be_pull = may_ask_for_batch(body);
+        let expires = may_be_pull.then(|| expiry_in(body)).flatten();
+        (is_named || may_be_pull).then_some(Self {
             space: request.space,
             inbox: without_gateway(request.reply),
             subject: request.to.0,
+            published: request.to.0,
             user,
             lifetime: expires.map(|expires| expires + TRANSIT),
             is_ended: false,
@@ -94,6 +123,7 @@ pub(crate) struct RemotePull {
     pub(crate) space: Space,
     pub(crate) inbox: Bytes,
     pub(crate) subject: Bytes,
+    pub(crate) published: Bytes,
     pub(crate) user: Bytes,
     source: Source,
     until: Option<Time>,
@@ -115,14 +145,27 @@ impl RemotePull {
     }
 
     pub(crate) fn notice(&self, now: Time) -> Notice<'_> {
-        let Self { space, inbox, subject, user, until, is_ended, .. } = self;
+        let Self { space, inbox, subject, published, user, until, is_ended, .. } = self;
         let lifetime = until.map(|until| until.since(now));
         let is_relayed = self.source == Source::Route;
-        Notice { space: *space, inbox, subject, user, lifetime, is_ended: *is_ended, is_relayed }
+        Notice {
+            space: *space,
+            inbox,
+            subject,
+            published,
+            user,
+            lifetime,
+            is_ended: *is_ended,
+            is_relayed,
+        }
     }
 
     fn bytes(&self) -> usize {
-        PULL_BYTES + self.inbox.len() + self.subject.len() + self.user.len()
+        PULL_BYTES + self.inbox.len() + self.subject.len() + self.published.len() + self.user.len()
+    }
+
+    fn is_like(&self, notice: &Notice<'_>) -> bool {
+        self.subject == notice.subject && (self.is_ended || self.published == notice.published)
     }
 
     fn is_of(&self, client: &Client) -> bool {
@@ -133,7 +176,7 @@ impl RemotePull {
     fn is_lost_to(&self, receiver: Option<&Client>) -> bool {
         self.is_ended
             || receiver
-                .is_some_and(|client| self.is_of(client) && !client.may_publish(&self.subject))
+                .is_some_and(|client| self.is_of(client) && !may_pull(client, &self.published))
     }
 
     /// Whether a delivery to its inbox may be one of its own. Anyone can name any inbox, so other users lose only
@@ -219,7 +262,7 @@ impl RemotePulls {
     pub(crate) fn is_known(&self, now: Time, notice: &Notice<'_>, sender: ConnectionKey) -> bool {
         let needed = notice.lifetime.map(|lifetime| now + (lifetime - TRANSIT / 2));
         self.open_at(notice.space, notice.inbox).any(|pull| {
-            pull.subject == notice.subject
+            pull.is_like(notice)
                 && pull.source == Source::Sender(sender)
                 && pull.until.is_none_or(|until| needed.is_some_and(|needed| needed <= until))
         })
@@ -228,7 +271,7 @@ impl RemotePulls {
     /// Takes the notice of another server. A relayed one only adds a pull that this server has missed or forgotten.
     pub(crate) fn learn(&mut self, now: Time, notice: Notice<'_>) {
         let is_same = |pull: &RemotePull| {
-            pull.subject == notice.subject && (pull.is_ended || pull.user == notice.user)
+            pull.is_like(&notice) && (pull.is_ended || pull.user == notice.user)
         };
         if !(notice.is_relayed && self.at(notice.space, notice.inbox).any(is_same)) {
             self.set(now, notice, Source::Route);
@@ -238,12 +281,13 @@ impl RemotePulls {
     /// Adds or replaces a pull.
     pub(crate) fn set(&mut self, now: Time, notice: Notice<'_>, source: Source) {
         let Notice { space, lifetime, is_ended, .. } = notice;
-        let [inbox, subject, user] =
-            [notice.inbox, notice.subject, notice.user].map(Bytes::copy_from_slice);
+        let [inbox, subject, published, user] =
+            [notice.inbox, notice.subject, notice.published, notice.user]
+                .map(Bytes::copy_from_slice);
         let mut until = lifetime.map(|lifetime| now + lifetime);
         let pulls = self.by_inbox.entry(inbox.clone()).or_default();
         let is_replaced = |old: &mut RemotePull| {
-            old.space == space && old.subject == subject && (old.is_ended || old.user == user)
+            old.space == space && old.is_like(&notice) && (old.is_ended || old.user == user)
         };
         for old in pulls.extract_if(.., is_replaced) {
             // The other side may still serve the old one.
@@ -252,7 +296,8 @@ impl RemotePulls {
         }
         self.last_serial += 1;
         let serial = self.last_serial;
-        let pull = RemotePull { space, inbox, subject, user, source, until, is_ended, serial };
+        let pull =
+            RemotePull { space, inbox, subject, published, user, source, until, is_ended, serial };
         self.bytes += pull.bytes();
         pulls.reserve_exact(usize::from(pulls.is_empty()));
         pulls.push(pull);

@@ -38,10 +38,8 @@ pub(crate) fn without_gateway(mut subject: &[u8]) -> &[u8] {
 }
 
 pub(crate) fn has_empty_token(subject: &[u8]) -> bool {
-    let is_dot = |end: Option<&u8>| end.is_none_or(|byte| *byte == b'.');
-    is_dot(subject.first())
-        || is_dot(subject.last())
-        || subject.array_windows().any(|pair| pair == b"..")
+    let is_empty_from = |start: usize| subject.get(start).is_none_or(|byte| *byte == b'.');
+    is_empty_from(0) || memchr::memchr_iter(b'.', subject).any(|dot| is_empty_from(dot + 1))
 }
 
 pub(crate) fn is_of_bucket(subject: &[u8]) -> bool {

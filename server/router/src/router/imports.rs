@@ -156,7 +156,7 @@ impl Router {
             .with_header(&header)
             .with_reply(own_reply.as_deref().unwrap_or(published.reply));
         if let Some(sender) = sender {
-            self.note_remote_pull(sender.id, request.envelope());
+            self.note_remote_pull(sender.id, request.envelope(), &to);
         }
         let crossing = Crossing {
             from: *importer,

@@ -188,7 +188,7 @@ impl Router {
             }
         }
         match mapped {
-            None | Some(Mapped::To(_)) => self.dispatch(id, message),
+            None | Some(Mapped::To(_)) => self.dispatch(id, message, wire.subject),
             Some(Mapped::Dropped) => {}
             Some(Mapped::TooLong) => {
                 self.connections.note_denial(&self.accounts, id, || too_long(wire.subject))
@@ -197,8 +197,9 @@ impl Router {
         self.end_trace();
     }
 
-    fn dispatch(&mut self, id: ConnectionId, message: &Cleared<'_>) {
+    fn dispatch(&mut self, id: ConnectionId, message: &Cleared<'_>, published: &[u8]) {
         if message.requester().is_some() {
+            self.note_remote_pull(id, message.envelope(), without_gateway(published));
             self.publish(id, message);
         } else if !has_empty_token(&message.envelope().to) {
             // A consumer's delivery asks nothing of this server.

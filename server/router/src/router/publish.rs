@@ -93,6 +93,7 @@ impl Router {
                 if is_response {
                     self.connections.client_mut(id).responses.count(message.subject);
                 }
+                self.note_remote_pull(id, cleared.envelope(), message.subject);
                 match self.subject_for_gateway(id, message.subject) {
                     None => self.publish(id, cleared),
                     Some(prefixed) => self.publish(id, &cleared.through_gateway(&prefixed)),
@@ -141,7 +142,6 @@ impl Router {
             self.connections.write_error(id, "Invalid Publish Subject");
         }
         self.connections.write_ok(id);
-        self.note_remote_pull(id, message.envelope());
         if !reply.is_empty() && is_pull(&to, payload) {
             self.note_pull(id, space, to);
         }

@@ -6,13 +6,19 @@ use crate::envelope::{Envelope, RoutingSubject};
 use crate::frame::Frame;
 use crate::leaves::allow_any_of;
 use crate::policy::Policy;
-use crate::remote_pulls::{Notice, RemotePull, Source};
+use crate::remote_pulls::{Notice, RemotePull, Source, for_all_acks};
 use crate::subjects::{API, SERVICE_REPLY};
 
 impl Router {
-    /// Notes a connection's request if it is a pull that may leave the cluster.
+    /// Notes a connection's request if it is a pull that may leave the cluster. The connection's permissions have
+    /// allowed it under the subject `published`.
     #[inline]
-    pub(super) fn note_remote_pull(&mut self, id: ConnectionId, request: &Envelope<'_>) {
+    pub(super) fn note_remote_pull(
+        &mut self,
+        id: ConnectionId,
+        request: &Envelope<'_>,
+        published: &[u8],
+    ) {
         if self.branches.bytes() == 0 || request.reply.is_empty() || !self.may_leave(request) {
             return;
         }
@@ -20,6 +26,8 @@ impl Router {
         let Some(notice) = Notice::of_request(request, policy.user.name.as_bytes()) else {
             return;
         };
+        let [subject, published] = [notice.subject, published].map(for_all_acks);
+        let notice = Notice { subject: &subject, published: &published, ..notice };
         // Otherwise a user could stop the deliveries to a subject that it may not even read.
         let is_own_inbox = notice.inbox.starts_with(SERVICE_REPLY)
             || allow_any_of(&policy.user.permissions.subscribe, notice.inbox);
@@ -43,8 +51,8 @@ impl Router {
         self.remote_pulls.open().any(|pull| {
             pull.sender() == sender
                 && pull.is_certain()
-                && client.may_publish(&pull.subject)
-                && !new.allows_publish(&pull.subject)
+                && client.may_publish(&pull.published)
+                && !new.allows_publish(&pull.published)
         })
     }
 

@@ -9,6 +9,7 @@ mod leaf_networks;
 mod leaves;
 mod remote_pulls;
 mod rights;
+mod stored_subjects;
 mod trust;
 
 use std::sync::Arc;

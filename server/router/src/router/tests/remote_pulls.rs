@@ -1,4 +1,4 @@
-//! Pulls over a leaf connection end with a right on this side, and deliveries leave only with a right on the other.
+//! Pulls over a leaf connection end with a right on this side.
 
 use super::imports::Subjects;
 use super::rights::{PULL_AGAIN, denied};
@@ -7,8 +7,14 @@ use crate::SharingKind::Service;
 use crate::{Remote, ResponseType};
 
 const REMOTE: &str = "$JS.far.API.CONSUMER.MSG.NEXT.S.C";
-/// A pull under the API's own subject, and one that the other side imports under another.
-const PULLS: [(&str, &str); 2] = [(REMOTE, ""), ("next", r#"{"Batch":9}"#)];
+/// A pull under the API's own subject, and some that the other side imports under another.
+const PULLS: [(&str, &str); 5] = [
+    (REMOTE, ""),
+    ("next", r#"{"Batch":9}"#),
+    ("next", r#"{"\u0062atch":9}"#),
+    ("next", r#"{"batch":9,"batch":null}"#),
+    ("next", "+9"),
+];
 
 fn pull(subject: &str, inbox: &str, body: &str) -> String {
     format!("PUB {subject} {inbox} {}|{body}|", body.len())
@@ -16,14 +22,14 @@ fn pull(subject: &str, inbox: &str, body: &str) -> String {
 
 impl Mesh {
     /// A leaf of `B` that subscribes to all pulls.
-    fn far_side(&mut self, at: usize, user: &User) -> At {
+    pub(super) fn far_side(&mut self, at: usize, user: &User) -> At {
         let leaf = self.spoke_as(at, "", user);
         self.say(leaf, "LS+ $JS.far.>|LS+ next|");
         leaf
     }
 
     /// Whether a client gets a delivery of a consumer behind a leaf connection.
-    fn gets_from(&mut self, client: At, leaf: At, inbox: &str, consumer: &str) -> bool {
+    pub(super) fn gets_from(&mut self, client: At, leaf: At, inbox: &str, consumer: &str) -> bool {
         self.read(client);
         self.say(leaf, &format!("LMSG {inbox} $JS.ACK.S.{consumer}.1.2.3.4.5@stored 0||"));
         self.read(client).contains("stored")
@@ -257,108 +263,35 @@ fn many_pulls_take_bounded_memory_and_displace_none_of_another_user_or_subject()
 }
 
 #[test]
-fn a_delivery_of_a_denied_subject_leaves_only_for_a_side_that_may_create_its_consumer() {
-    let cases = [
-        (">", "secret", true),
-        ("$JS.here.API.CONSUMER.CREATE.S", "secret", true),
-        ("$JS.here.API.CONSUMER.CREATE.S.*.secret", "secret", true),
-        ("$JS.here.API.CONSUMER.CREATE.S.*.open", "secret", false),
-        ("$JS.here.API.CONSUMER.CREATE.T.>", "secret", false),
-        ("$JS.API.>", "secret", false),
-        ("$JS.here.API.CONSUMER.MSG.NEXT.>", "secret", false),
-        ("$JS.here.API.CONSUMER.MSG.NEXT.>", "open", true),
-    ];
-    for (allowed, stored, leaves) in cases {
-        for is_dialled in [false, true] {
-            let mut mesh = Mesh::open(1);
-            mesh.routers[0].identity.domain = "here".into();
-            let leaf = if is_dialled {
-                let remote = Remote { deny_exports: vec!["secret".into()], ..Remote::default() };
-                mesh.hub(0, remote, &format!(r#""import":{{"allow":["{allowed}"]}},"#))
-            } else {
-                let mut user = User::default();
-                user.permissions.publish.allow = Some(vec![allowed.into()]);
-                user.permissions.subscribe.deny = vec!["secret".into()];
-                mesh.spoke_as(0, "", &user)
-            };
-            mesh.say(leaf, "LS+ r|");
-            let reply = "$JS.ACK.S.C.1.2.3.4.5".into();
-            let message = ClientMessage { reply, ..message(stored.as_bytes()) };
-            mesh.perform(0, &ClientCommand::Deliver { to: "r".into(), queue: "".into(), message });
-            assert_eq!(
-                mesh.heard(leaf).contains(stored),
-                leaves,
-                "{allowed} {stored} {is_dialled}"
-            );
-            assert_eq!(mesh.routers[0].counters().denials, u64::from(!leaves));
-        }
-    }
-}
-
-/// A user that must not see the subject `stored`.
-fn without_stored(allow: &str, deny: &str) -> User {
-    let mut user = denied(deny);
-    user.permissions.publish.allow = Some(vec![allow.into()]);
-    user.permissions.subscribe.deny = vec!["stored".into()];
-    user
+fn a_leafs_pull_through_a_mapping_depends_on_the_subject_that_it_has_sent() {
+    let mut subjects = Subjects::default();
+    let mut mapping = crate::Mapping { source: "next".into(), ..Default::default() };
+    mapping.destinations.push(crate::Destination::new(REMOTE));
+    subjects.of("B").mappings.push(mapping);
+    let (mut mesh, mut user) = (Mesh::sharing(&subjects), user_of("B"));
+    user.permissions.publish.allow = Some(vec!["next".into()]);
+    let far = mesh.far_side(0, &user_of("B"));
+    let near = mesh.spoke_as(0, r#""cluster":"near","#, &user);
+    mesh.say(near, "LS+ r|LMSG next r 0||");
+    assert!(mesh.gets_from(near, far, "r", "C"));
+    let again = mesh.spoke_as(1, r#""cluster":"near","#, &denied("next"));
+    mesh.say(again, "LS+ r|");
+    assert!(!mesh.gets_from(again, far, "r", "C"));
 }
 
 #[test]
-fn a_denied_subject_passes_between_leaves_by_the_rights_in_the_other_domain() {
-    for (allow, deny, passes) in [
-        (">", "other", true),
-        (">", "$JS.here.API.>", true),
-        ("$JS.far.API.>", "other", true),
-        (">", "$JS.>", false),
-        ("$JS.here.API.>", "other", false),
-        ("$JS.far.API.CONSUMER.MSG.NEXT.>", "other", false),
-    ] {
-        for at in [0, 1] {
-            let mut mesh = Mesh::sharing(&Subjects::default());
-            mesh.routers.iter_mut().for_each(|router| router.identity.domain = "here".into());
-            let origin = mesh.far_side(0, &user_of("B"));
-            let leaf = mesh.spoke_as(at, "", &without_stored(allow, deny));
-            mesh.say(leaf, "LS+ r|");
-            assert_eq!(mesh.gets_from(leaf, origin, "r", "C"), passes, "{allow} {deny}");
-        }
+fn the_acks_that_pull_as_permitted_responses_count_once_and_get_their_deliveries() {
+    let (mut mesh, mut user) = (Mesh::sharing(&Subjects::default()), user_of("B"));
+    user.permissions.publish.allow = Some(Vec::new());
+    user.permissions.responses = Some((1, Duration::from_mins(1)));
+    let (leaf, client) = (mesh.far_side(0, &user_of("B")), reader(&mut mesh, 0, &user));
+    mesh.say(leaf, "LS+ $JS.ACK.>|");
+    for ack in ["$JS.ACK.S.C.1.2.3.4.5", "$JS.ACK.S.C.1.3.4.5.6"] {
+        mesh.say(leaf, &format!("LMSG r {ack}@stored 0||"));
+        assert!(mesh.read(client).contains("stored"), "{ack}");
+        mesh.say(client, &pull(ack, "r", "+NXT"));
     }
-}
-
-#[test]
-fn a_side_that_may_only_pull_in_one_domain_gets_no_denied_subject_by_its_rights_in_others() {
-    let mut user = without_stored(">", "$JS.far.API.CONSUMER.CREATE.>");
-    user.permissions.publish.deny.push("$JS.far.API.CONSUMER.DURABLE.>".into());
-    let mut mesh = Mesh::sharing(&Subjects::default());
-    let origin = mesh.far_side(0, &user_of("B"));
-    let leaf = mesh.spoke_as(0, "", &user);
-    mesh.say(leaf, "LS+ r|");
-    assert!(!mesh.gets_from(leaf, origin, "r", "C"));
-    assert!(mesh.gets_from(leaf, origin, "r", "JS_MIRROR_x"));
-}
-
-#[test]
-fn a_denied_subject_of_another_account_leaves_only_if_the_creation_is_imported() {
-    for (exported, imported, leaves) in [
-        ("$JS.API.CONSUMER.>", "of_a.>", true),
-        ("$JS.*.API.>", "$JS.*.API.>", true),
-        ("$JS.API.CONSUMER.MSG.NEXT.S.C", "next", false),
-    ] {
-        for at in [0, 1] {
-            let mut subjects = Subjects::default();
-            subjects.link(Service, ["A", exported], ["B", imported]);
-            subjects.link(crate::SharingKind::Stream, ["A", "r"], ["B", "r"]);
-            let mut mesh = Mesh::sharing(&subjects);
-            mesh.routers.iter_mut().for_each(|router| router.identity.domain = "here".into());
-            let leaf = mesh.spoke_as(at, "", &without_stored(">", "other"));
-            mesh.say(leaf, "LS+ r|");
-            let reply = "$JS.ACK.S.C.1.2.3.4.5".into();
-            let message = ClientMessage { reply, ..message(b"stored") };
-            mesh.node_does(
-                0,
-                "A",
-                ClientCommand::Deliver { to: "r".into(), queue: "".into(), message },
-            );
-            assert_eq!(mesh.heard(leaf).contains("stored"), leaves, "{exported} {at}");
-        }
-    }
+    assert_eq!(mesh.routers[0].remote_pulls.all().count(), 1);
+    let again = reader(&mut mesh, 0, &denied(">"));
+    assert!(!mesh.gets_from(again, leaf, "r", "C"));
 }
