@@ -231,8 +231,10 @@ impl<T> FilterTree<T> {
                 self.children.iter().filter(|(tail, _)| crate::subject::matches(tail, rest));
             return tails.filter_map(|(_, child)| child.value.as_ref()).for_each(visit);
         }
-        let mut parts = rest.splitn(2, |byte| *byte == b'.');
-        let (token, rest) = (parts.next().unwrap_or_default(), parts.next());
+        let (token, rest) = match memchr::memchr(b'.', rest) {
+            Some(dot) => (&rest[..dot], Some(&rest[dot + 1..])),
+            None => (rest, None),
+        };
         if self.has_wildcard
             && let Some(all) = self.children.get(&b">"[..])
         {

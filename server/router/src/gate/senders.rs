@@ -125,13 +125,11 @@ impl Gate<'_> {
             is_confined: leaf.is_spoke && !is_only_copy,
             queues,
         };
-        let own = self.of_connection(id, envelope, is_response, is_confidential);
-        let message = Cleared {
-            provenance,
-            requester: own.requester.filter(|_| delivery.is_none()),
-            is_on_behalf: own.is_on_behalf || delivery.is_some(),
-            ..own
-        };
+        let mut message = self.of_connection(id, envelope, is_response, is_confidential);
+        message.provenance = provenance;
+        if delivery.is_some() {
+            (message.requester, message.is_on_behalf) = (None, true);
+        }
         Ok(Accepted { message, is_response })
     }
 
