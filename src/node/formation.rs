@@ -224,8 +224,12 @@ impl Formation {
         {
             checkup.problems.extend(self.contacts.refusals());
         }
-        let Some(problem) = self.problem() else { return };
+        let Some(mut problem) = self.problem() else { return };
         for meta in checkup.groups.iter_mut().filter(|group| group.name == META_GROUP) {
+            // No leader adds this server until an operator has ended its conflict.
+            if let Some(conflict) = meta.problem.take().filter(|_| checkup.has_meta_conflict) {
+                problem = conflict;
+            }
             (meta.problem, meta.is_applying) = (Some(problem.clone()), false);
         }
         if self.charter.is_some() || self.copy.is_some() || !self.foreign.is_empty() {
@@ -538,8 +542,11 @@ impl Formation {
         }
         let is_open = |status: &Status| status.role.is_some() || status.aside.is_some();
         let Some(status) = node.status(group).filter(is_open) else { return Vec::new() };
-        self.observe(&status);
         let leads = node.leadership(group).is_some_and(|it| it.takes_proposals);
+        if leads {
+            self.reverse_abandoned_rescue(now, &status);
+        }
+        self.observe(&status);
         let peer = leads.then(|| self.next_to_add(now, &status)).flatten();
         let added =
             peer.map(|peer| Event::Request { id, group, request: Request::AddPeer { peer } });
@@ -580,6 +587,24 @@ impl Formation {
         ])
     }
 
+    /// Has a leader give up the charter of a newer incarnation, once that can commit nothing because too many of its
+    /// members follow this leader.
+    fn reverse_abandoned_rescue(&mut self, now: Time, led: &Status) {
+        let Some(charter) = self.charter.as_mut().filter(|_| led.change.is_none()) else { return };
+        let follows = |name: &&String| {
+            let mut peers = led.peers.iter().filter(|it| it.peer == PeerId::from_name(name));
+            **name == self.own.name
+                || peers.any(|it| {
+                    it.last >= led.commit && it.heard.is_some_and(|at| now.since(at) < 2 * TICK)
+                })
+        };
+        if Incarnation::of_index(charter.index) > Incarnation::of(led.term)
+            && charter.members.iter().filter(follows).count() * 2 >= charter.members.len()
+        {
+            charter.reverse();
+        }
+    }
+
     /// Brings the charter up to date with the meta group's log.
     fn observe(&mut self, status: &Status) {
         if core::mem::take(&mut self.is_reading) {
@@ -603,7 +628,7 @@ impl Formation {
                 let is_rescued =
                     Incarnation::of_index(index) > Incarnation::of_index(charter.index);
                 if seen.members != charter.members || charter.index == Index::ZERO || is_rescued {
-                    charter.merge(seen);
+                    charter.merge(Charter { reversals: charter.reversals, ..seen });
                 }
             }
             None if !seen.members.is_empty() => {

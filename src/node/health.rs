@@ -47,6 +47,8 @@ pub struct Checkup {
     /// The reason why a server that has restarted may still lack its replicas in memory. The stop of
     /// another server could then lose them. A group without a leader counts only just after the start.
     pub refilling: Option<String>,
+    /// Whether its replica of the meta group has another history than the one that serves.
+    pub(super) has_meta_conflict: bool,
     /// The number of groups whose proposals this node takes.
     serving: u64,
     /// Those of the problems that clients end by removing messages.
@@ -87,6 +89,8 @@ impl Checkup {
         let mut checkup = Self::without_groups(node);
         checkup.add_groups(node, names, now);
         checkup.add_assignments(node);
+        let meta = node.pool.home.groups.meta.and_then(|id| node.group_at(id));
+        checkup.has_meta_conflict = meta.is_some_and(|meta| meta.member.conflict().is_some());
         checkup
     }
 

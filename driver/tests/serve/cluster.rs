@@ -1,5 +1,6 @@
 //! Three servers: routing, a kill, a lame duck, and a lost quorum.
 
+mod conflicts;
 mod formation;
 mod stateful_set;
 mod threads;

@@ -21,6 +21,9 @@ pub struct Charter {
     pub id: Option<u64>,
     /// A committed meta record as of which these are the members; zero for the founders.
     pub(super) index: Index,
+    /// The number of times that an operator has given up a rescue. The earlier history then goes on at lower indexes.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(super) reversals: u64,
     pub(super) members: BTreeSet<String>,
     pub(super) former: SortedMap<String, Departure>,
     /// The [processes](super::Card::process) of the founders, until the members change.
@@ -34,6 +37,10 @@ pub struct Charter {
     /// On a card only: its sender was removed before its start, and asks to join again.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub(super) returns: bool,
+}
+
+const fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// The origin of a cluster that began as a copy of another.
@@ -93,18 +100,30 @@ impl Charter {
             && !other.is_fork_of(self)
     }
 
+    /// Gives up the members of a rescue, so that those of the earlier history replace them on every server.
+    pub(super) fn reverse(&mut self) {
+        let reversals = self.reversals.saturating_add(1);
+        self.merge(Self { reversals, ..Self::default() });
+    }
+
+    /// A newer charter has a higher one.
+    const fn version(&self) -> (u64, Index) {
+        (self.reversals, self.index)
+    }
+
     /// Takes the newer members, and the former members of both.
     pub(super) fn merge(&mut self, mut older: Self) {
-        if older.index > self.index {
+        if older.version() > self.version() {
             core::mem::swap(self, &mut older);
         }
         self.id = self.id.or(older.id);
         self.fork = self.fork.or(older.fork);
-        if older.index == self.index {
+        if older.version() == self.version() {
             // One of the two servers lacked a member's name.
             self.members.append(&mut older.members);
         }
-        let is_rescued = Incarnation::of_index(older.index) < Incarnation::of_index(self.index);
+        let is_rescued = older.reversals < self.reversals
+            || Incarnation::of_index(older.index) < Incarnation::of_index(self.index);
         if self.founders.is_empty() && self.members == older.members && !is_rescued {
             self.founders = older.founders;
         }

@@ -1,6 +1,6 @@
 //! The servers that this one has met, their addresses, and the times at which it calls them.
 //!
-//! Invariant: an address at which a server responds is replaced only by a route to that server.
+//! Invariant: an address at which a server responds is replaced only by a route to that server, or if it is shared.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -34,7 +34,7 @@ struct Target {
     named: Time,
     /// The servers of its last response.
     servers: BTreeSet<String>,
-    /// Whether it leads to several servers, as the address of a load balancer does.
+    /// Whether it has led to several servers: it is that of a load balancer, or servers have swapped addresses.
     is_shared: bool,
     /// The reason why the server there and this one are not peers.
     refused: Option<Reason>,
@@ -63,6 +63,21 @@ pub(super) struct Contacts {
 impl Contacts {
     fn is_route(&self, address: &str) -> bool {
         self.routes.iter().any(|route| route.address == address)
+    }
+
+    fn is_shared(&self, address: &str) -> bool {
+        self.targets.get(address).is_none_or(|target| target.is_shared)
+    }
+
+    /// Whether a server alone has responded at an address, and no longer does at its others.
+    fn is_only_way_to(&self, card: &Card, called: &str) -> bool {
+        let fails = |target: &Target| {
+            target.error.is_some()
+                || !target.servers.is_empty() && !target.servers.contains(&card.name)
+        };
+        let mut others = self.addresses.get(&card.name).into_iter().chain([&card.address]);
+        self.targets.get(called).is_some_and(|target| target.servers.len() == 1)
+            && others.all(|other| other == called || self.targets.get(other).is_some_and(fails))
     }
 
     pub(super) fn is_reached(&self, server: &str) -> bool {
@@ -178,10 +193,12 @@ impl Contacts {
         if let Some((address, target)) = called.and_then(|it| self.targets.get_key_value(it)) {
             self.namesakes.responded(&card, address, target.began);
         }
-        match called.filter(|it| self.targets.get(*it).is_some_and(|it| !it.is_shared)) {
+        match called.filter(|it| !self.is_shared(it) || self.is_only_way_to(&card, it)) {
             Some(address) => {
-                let has_route = self.addresses.get(&name).is_some_and(|it| self.is_route(it));
-                if !is_reached || self.is_route(address) && !has_route {
+                let earlier = self.addresses.get(&name);
+                let has_route = earlier.is_some_and(|it| self.is_route(it));
+                let was_shared = earlier.is_some_and(|it| self.is_shared(it));
+                if !is_reached || was_shared || self.is_route(address) && !has_route {
                     self.addresses.insert(name.clone(), address.into());
                 }
                 is_reached = true;

@@ -39,6 +39,8 @@ enum Shape {
     Service,
     /// The first server has run alone, and every server names all.
     Grown,
+    /// Every server names the first addresses of all, whichever server has them later.
+    Addresses,
 }
 
 struct Server {
@@ -136,9 +138,10 @@ impl World {
             Shape::Others => *other != at,
             Shape::Ring => *other == (at + 1) % count,
             Shape::Service => false,
-            Shape::Grown => true,
+            Shape::Grown | Shape::Addresses => true,
         };
-        let hosts = (0..count).filter(is_named).map(|other| format!("host{other}"));
+        let kind = if self.shape == Shape::Addresses { "address" } else { "host" };
+        let hosts = (0..count).filter(is_named).map(|other| format!("{kind}{other}"));
         let hosts = hosts.chain((self.shape == Shape::Service).then(|| "service".into()));
         hosts.map(|address| Route { name: Some(address.clone()), address }).collect()
     }
@@ -393,6 +396,27 @@ mod tests {
             let passes = [0, 1, 2, 3].map(|at| world.findings(at).is_empty());
             assert_eq!(passes, [false, true, true, false]);
             world.heal().unwrap();
+        }
+    }
+
+    #[test]
+    fn servers_that_swap_their_addresses_are_healthy_members_again() {
+        for seed in 0..8 {
+            let mut world = World { shape: Shape::Addresses, ..World::new(seed) };
+            world.heal().unwrap();
+            for round in 0..4 {
+                let pair = [round, round + 1].map(|at| at % world.servers.len());
+                let [one, other] = world.servers.get_disjoint_mut(pair).unwrap();
+                (one.process, other.process) = (None, None);
+                std::mem::swap(&mut one.address, &mut other.address);
+                world.heal().unwrap_or_else(|why| panic!("seed {seed}, swap {round}: {why}"));
+                for server in &world.servers {
+                    let reached = &server.process.as_ref().unwrap().formation.card().servers;
+                    let others = world.servers.iter().filter(|other| other.name != server.name);
+                    let expected = others.map(|other| (other.name.clone(), other.address.clone()));
+                    assert_eq!(*reached, expected.collect(), "seed {seed}, swap {round}");
+                }
+            }
         }
     }
 
