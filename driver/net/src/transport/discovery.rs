@@ -73,7 +73,7 @@ pub struct Start {
 #[derive(Debug)]
 pub(super) enum Job {
     Call(String),
-    Store(Roster),
+    Store(Box<Roster>),
 }
 
 #[derive(Debug)]
@@ -132,7 +132,9 @@ impl Shared {
         for warning in step.warnings {
             tracing::warn!(target: LOG, "{}", printable(&warning));
         }
-        for job in step.calls.into_iter().map(Job::Call).chain(step.store.map(Job::Store)) {
+        for job in
+            step.calls.into_iter().map(Job::Call).chain(step.store.map(Box::new).map(Job::Store))
+        {
             // Sending fails only after the transport has ended.
             let _ = discovery.jobs.send(job);
         }
@@ -208,7 +210,8 @@ async fn perform(job: Job, shared: Arc<Shared>, store: StoreRoster) {
             if shared.form(|formation, _| formation.is_opening()) == Some(true) {
                 shared.await_routes().await;
             }
-            let result = tokio::task::spawn_blocking(move || store(&roster).map(|()| roster)).await;
+            let result =
+                tokio::task::spawn_blocking(move || store(&roster).map(|()| *roster)).await;
             let result = result.unwrap_or_else(|why| Err(why.to_string()));
             shared.form(|formation, now| formation.stored(now, result));
         }
