@@ -38,6 +38,11 @@ struct Systems {
     ours: Rig,
 }
 
+/// Starts nats-server so that no source takes its origin for a new stream. An origin's name sorts before its copies'.
+fn run_origins_first(real: &mut Rig) {
+    real.run_command(0, real.command(0).env("BED_RESTORES_IN_ORDER", "true"));
+}
+
 impl Systems {
     /// Returns `None` if Go is missing.
     fn start(nodes: usize) -> Option<Self> {
@@ -51,10 +56,10 @@ impl Systems {
 
     /// Both stop gracefully, because a killed nats-server loses its consumers' latest state.
     fn restart(&mut self) {
-        for rig in [&mut self.real, &mut self.ours] {
-            (0..rig.layout.servers).for_each(|server| rig.stop(server));
-            rig.run_all();
-        }
+        self.real.stop(0);
+        run_origins_first(&mut self.real);
+        (0..self.ours.layout.servers).for_each(|server| self.ours.stop(server));
+        self.ours.run_all();
     }
 
     async fn clients(&self) -> [async_nats::Client; 2] {

@@ -116,6 +116,9 @@ func run() error {
 		return err
 	}
 	running.ConfigureLogger()
+	if os.Getenv("BED_RESTORES_IN_ORDER") != "" {
+		restoreInOrder(running, options.StoreDir)
+	}
 	if err := settleSystemAccount(running, options.SystemAccount); err != nil {
 		return err
 	}

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 
 use super::run::Run;
 use super::script::Script;
-use super::{BATCH, Systems, draw, seeds};
+use super::{BATCH, Systems, draw, run_origins_first, seeds};
 use crate::bed::{PATIENCE, Release};
 use crate::import::files;
 use crate::listener::System;
@@ -121,7 +121,7 @@ async fn restart(Systems { real, ours }: &mut Systems, swaps: bool, end: End) {
         }
     }
     real.layout.release = Release::Newest;
-    real.run(0);
+    run_origins_first(real);
     ours.layout.system = System::Jetwake;
     ours.run_command(0, ours.command(0).env("JETWAKE_NATS_DEFAULTS", "true"));
 }
