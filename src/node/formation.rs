@@ -587,8 +587,8 @@ impl Formation {
         ])
     }
 
-    /// Has a leader give up the charter of a newer incarnation, once that can commit nothing because too many of its
-    /// members follow this leader.
+    /// Gives up the charter of a newer incarnation than this leader's, if half of its members follow this leader.
+    /// That incarnation then has no quorum.
     fn reverse_abandoned_rescue(&mut self, now: Time, led: &Status) {
         let Some(charter) = self.charter.as_mut().filter(|_| led.change.is_none()) else { return };
         let follows = |name: &&String| {

@@ -106,7 +106,7 @@ impl Charter {
         self.merge(Self { reversals, ..Self::default() });
     }
 
-    /// A newer charter has a higher one.
+    /// Orders charters by age. A reversal outranks any index.
     const fn version(&self) -> (u64, Index) {
         (self.reversals, self.index)
     }

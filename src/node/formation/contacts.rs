@@ -65,6 +65,7 @@ impl Contacts {
         self.routes.iter().any(|route| route.address == address)
     }
 
+    /// Whether an address may lead to several servers. One that is not called may.
     fn is_shared(&self, address: &str) -> bool {
         self.targets.get(address).is_none_or(|target| target.is_shared)
     }
