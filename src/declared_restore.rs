@@ -11,8 +11,8 @@ use crate::wire::control::generation::{Origin, Record};
 /// An operator's declaration that a disk was restored from a snapshot. It is the consent for one recovery.
 ///
 /// A group whose other replicas are intact only catches the marked one up. Any other waits until all
-/// its servers respond. It then continues from its newest replica, and a stream skips sequences. An
-/// intact replica without the mark outranks all marked ones.
+/// its servers respond. It then continues from the replica whose log provably continues all the others,
+/// and a stream skips sequences. If there is none, it waits for a rescue.
 ///
 /// While the server is stopped, store the new [`status`](Self::status) of every group on its disk, and
 /// then the new record of its [`generations`](Self::generations).

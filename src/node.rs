@@ -26,6 +26,7 @@ use alloc::collections::VecDeque;
 
 use crate::command::{Command, RequestError};
 use crate::config::{Config, ConfigError};
+use crate::coordinator::generations::Generations;
 use crate::coordinator::{Coordinator, Share};
 use crate::event::Event;
 use crate::exchange::PeerMessage;
@@ -87,8 +88,7 @@ impl Node {
         if meets_gate {
             self.coordinate_in_turn(|coordinator| coordinator.handle(event));
             self.exchange();
-            while let Some(held) = self.coordinator.generations.as_mut().and_then(|it| it.release())
-            {
+            while let Some(held) = self.generations().and_then(Generations::release) {
                 deliver(self, held);
             }
             return;
@@ -111,6 +111,19 @@ impl Node {
             }
         }
         self.exchange();
+        self.generations();
+    }
+
+    /// The disk's generations, once they know whether a replica may vote. No assigned group starts on an
+    /// empty disk before the meta group.
+    fn generations(&mut self) -> Option<&mut Generations> {
+        let Coordinator { generations, host, .. } = &mut *self.coordinator;
+        let generations = generations.as_mut()?;
+        let mut groups = host.groups.slots.iter().chain(self.pool.home.groups.slots.iter());
+        if generations.is_unclaimed() && groups.any(|group| group.member.raft.may_promise()) {
+            generations.claim_disk();
+        }
+        Some(generations)
     }
 
     /// Returns the next command. Call it until it returns `None`.

@@ -353,6 +353,11 @@ pub fn append_entry(group: &GroupName) -> Subject {
     join(APPEND_ENTRY, group.as_str().as_bytes())
 }
 
+/// Whether a subject is that of any group's append entries.
+pub(crate) fn is_append_entry(subject: &Subject) -> bool {
+    subject.as_bytes().starts_with(APPEND_ENTRY.as_bytes())
+}
+
 /// The subject for a group's vote requests.
 pub fn vote(group: &GroupName) -> Subject {
     join(VOTE, group.as_str().as_bytes())

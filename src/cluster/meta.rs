@@ -89,7 +89,7 @@ pub struct Meta {
     pub(crate) deletions: Deletions,
     /// Consumers that may need remapping; `None` unless this node is the leader.
     pub(super) remap_queue: Option<RemapQueue>,
-    /// The reports of streams whose logs have a later update than their assignments; empty on a follower.
+    /// The reports of streams that have a later update or another replica than their assignments; empty on a follower.
     pub(crate) lost_updates: Vec<StreamAssignment>,
     changes: Changes,
     /// `None` unless this server serves NATS clients.
@@ -462,9 +462,12 @@ impl Meta {
 
     fn note_lost_update(&mut self, report: StreamAssignment) {
         let current = self.assignments.stream(&StreamKey::of_stream(&report));
+        let knows_more = |current: &StreamAssignment| {
+            report.has_later_update_than(current) || report.forgotten_peer_of(current).is_some()
+        };
         if self.remap_queue.is_some()
             && self.lost_updates.len() < MAX_LOST_UPDATES
-            && current.is_some_and(|it| report.has_later_update_than(&it.assignment))
+            && current.is_some_and(|it| knows_more(&it.assignment))
         {
             self.lost_updates.push(report);
         }

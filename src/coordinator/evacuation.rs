@@ -43,7 +43,7 @@ fn gone_servers(group: &Group, context: &Context<'_>) -> SortedSet<PeerId> {
     let fitness = &context.common.fitness;
     let raft = &group.member.raft;
     // A server that has been down since this one started has no fitness.
-    let is_gone = |peer: &PeerId| !fitness.has_pulsed(*peer) || !fitness.is_responsive(*peer);
+    let is_gone = |peer: &PeerId| !fitness.is_alive(*peer);
     let mut gone: SortedSet<_> = raft.others().iter().copied().filter(is_gone).collect();
     if gone.iter().any(|peer| !fitness.has_pulsed(*peer)) {
         let servers = group.servers(context.now, context.timers);

@@ -5,6 +5,8 @@
 //!
 //! * A server announces only a durable history.
 //! * No group gets a message of a known peer before the two have compared histories on that connection.
+//! * An empty disk replaces the server's earlier one only when the server *claims* it, before its first vote or
+//!   ack. A peer stores that before its groups get any.
 //! * A rollback stays in the stored record until every local replica has stored its response.
 
 mod declaration;
@@ -31,7 +33,7 @@ use crate::internal::random::Random;
 use crate::internal::sorted::SortedMap;
 use crate::recovery::lineage::Lineage;
 use crate::recovery::rollback::is_former_majority;
-use crate::subject::Subject;
+use crate::subject::{Subject, is_append_entry};
 use crate::time::{Duration, Time};
 use crate::wire::control::generation::{
     Acquaintance, Comparison, History, MAX_PEERS, Origin, Record,
@@ -55,6 +57,9 @@ pub(crate) struct Generations {
     announced: History,
     /// The part that the driver is storing.
     storing: Option<History>,
+    /// The number of records that were passed to the driver, and of those that are durable.
+    stores: u64,
+    stored: u64,
     /// Whether the record has changed since it was last passed to the driver.
     is_dirty: bool,
     next_store: Time,
@@ -77,8 +82,8 @@ pub(crate) struct Generations {
     cut_off: Option<Time>,
     /// See [`Record::members`].
     members: Vec<PeerId>,
-    /// Whether the meta group's replica was forked at the last tick.
-    is_meta_forked: bool,
+    /// Whether [`Record::meta_forked_at`] covers the current fork of the meta group's replica.
+    has_noted_meta_fork: bool,
     /// See [`Record::ran_alone`]. It describes the run before this one.
     ran_alone: bool,
     declaration: Declaration,
@@ -96,6 +101,10 @@ struct Peer {
     next_request: Time,
     /// Whether it has known a generation that this disk lacks.
     has_accused: bool,
+    /// Whether it knows another disk of this server than the present one.
+    knows_other_disk: bool,
+    /// The number of the record that stores its change of disks.
+    replaced_in: u64,
 }
 
 impl Peer {
@@ -145,6 +154,8 @@ impl Generations {
             announced: own.clone(),
             own,
             storing: None,
+            stores: 0,
+            stored: 0,
             is_dirty: !peers.is_empty() && !ran_alone,
             next_store: *now,
             counted: None,
@@ -155,7 +166,7 @@ impl Generations {
             swept: 0,
             cut_off,
             members,
-            is_meta_forked: false,
+            has_noted_meta_fork: false,
             ran_alone,
             declaration: Declaration::stored(is_declared),
             objections,
@@ -163,9 +174,8 @@ impl Generations {
         };
         out.subscribe(NO_GROUP, this.subject.clone());
         if this.is_new {
-            this.own.disk = now.as_nanos();
+            this.own = History::unclaimed(now.as_nanos(), this.run);
             this.announced.disk = this.own.disk;
-            this.own.advance(this.run);
             this.is_dirty = true;
         }
         for (id, known) in peers.into_iter().take(MAX_PEERS) {
@@ -192,6 +202,24 @@ impl Generations {
             self.own.disk = 0;
             self.announced.disk = 0;
             self.storing.iter_mut().for_each(|it| it.disk = 0);
+            self.claim_disk();
+        }
+    }
+
+    /// Whether the server has promised nothing on this disk so far.
+    pub(crate) fn is_unclaimed(&self) -> bool {
+        !self.own.is_claimed()
+    }
+
+    /// Has this disk replace the server's earlier ones, because a replica is about to vote or acknowledge.
+    /// The groups hear nothing from a peer that knows one of those, until it has taken the new history.
+    pub(crate) fn claim_disk(&mut self) {
+        if self.is_unclaimed() {
+            self.own.advance(self.run);
+            (self.is_dirty, self.next_store) = (true, Time::ZERO);
+            for peer in self.peers.values_mut().filter(|peer| peer.knows_other_disk) {
+                peer.gate.get_or_insert_default();
+            }
         }
     }
 
@@ -208,12 +236,15 @@ impl Generations {
                 self.peers.get_mut(&id).into_iter().for_each(Peer::close_gate)
             }
             Event::GenerationsStored => {
-                let Some(stored) = self.storing.take().filter(|it| *it != self.announced) else {
-                    return;
-                };
-                self.announced = stored;
+                let Some(stored) = self.storing.take() else { return };
+                let has_changed = core::mem::replace(&mut self.announced, stored) != self.announced;
+                self.stored = self.stores;
                 for id in groups.common.cluster.servers.clone() {
-                    self.send(groups, id, true);
+                    if has_changed
+                        || self.peers.get(&id).is_some_and(|it| it.replaced_in == self.stored)
+                    {
+                        self.send(groups, id, true);
+                    }
                 }
             }
             _ => {}
@@ -224,6 +255,7 @@ impl Generations {
     pub(crate) fn lets_pass(&self, now: Time, from: Option<PeerId>, subject: &Subject) -> bool {
         let peer = from.and_then(|id| self.peers.get(&id));
         self.counted.is_some()
+            && !self.is_unclaimed()
             && *subject != self.subject
             && peer.is_none_or(|it| {
                 it.gate.is_none() && it.known.heard_in == self.run && !it.needs_request(now)
@@ -279,11 +311,20 @@ impl Generations {
 
     /// The next message that has passed its gate.
     pub(crate) fn release(&mut self) -> Option<PeerMessage> {
-        let message = self.released.pop_front()?;
-        if let Some(peer) = message.from.and_then(|id| self.peers.get_mut(&id)) {
-            peer.known.heard_in = self.run;
+        loop {
+            let message = self.released.pop_front()?;
+            if is_append_entry(&message.subject) {
+                self.claim_disk();
+            }
+            match message.from.and_then(|id| self.peers.get_mut(&id)) {
+                Some(Peer { gate: Some(gate), .. }) => gate.hold(message),
+                Some(peer) => {
+                    peer.known.heard_in = self.run;
+                    return Some(message);
+                }
+                None => return Some(message),
+            }
         }
-        Some(message)
     }
 
     fn compare(&mut self, host: &mut MetaHost, message: &PeerMessage, last_write: WriteId) {
@@ -309,6 +350,7 @@ impl Generations {
             self.accept_rollback(host, sender, &yours, &members, last_write);
         }
         self.objections.excuse(host, sender);
+        let offered_disk = own.disk;
         let origin = self.check_peer(host, sender, own, partners.clone());
         let is_accepted = origin.is_some();
         if is_accepted && !accuses {
@@ -320,9 +362,17 @@ impl Generations {
         }
         if let Some(peer) = self.peers.get_mut(&sender) {
             peer.is_informed = yours == self.announced;
+            peer.knows_other_disk = yours.is_claimed() && yours.disk != self.own.disk;
+            let awaits_peer = peer.knows_other_disk && self.own.is_claimed();
+            // A peer on an unclaimed disk must have heard that this server keeps its earlier one.
+            let is_uninformed = peer.known.history.disk != offered_disk && yours.runs.is_empty();
             if accuses {
                 // Until the peer has taken the new history, its groups may speak for the lost one.
                 peer.gate = Some(Gate::discarding());
+            } else if is_accepted
+                && (awaits_peer || is_uninformed || peer.replaced_in > self.stored)
+            {
+                peer.gate.get_or_insert_default().note_comparison();
             } else if is_accepted {
                 self.released.extend(peer.gate.take().into_iter().flat_map(Gate::open));
             } else {
@@ -351,7 +401,7 @@ impl Generations {
         } else {
             // The disk now counts as the server's newest. A new one only had a slow clock.
             self.own.disk = known.disk.saturating_add(1);
-            if self.is_new {
+            if self.is_new || self.is_unclaimed() {
                 return;
             }
             current
@@ -448,8 +498,16 @@ impl Generations {
         history: History,
         partners: Vec<PeerId>,
     ) -> Option<Origin> {
+        let next_record = self.stores + 1;
         let peer = self.peer(&host.groups, id)?;
         let origin = history.explains(&peer.known.history)?;
+        let is_other_disk =
+            peer.known.history.is_claimed() && history.disk != peer.known.history.disk;
+        if is_other_disk && !history.is_claimed() {
+            return Some(Origin::Latest);
+        } else if is_other_disk {
+            peer.replaced_in = next_record;
+        }
         if origin != Origin::Latest {
             // The held messages are from before the peer knew of its rollback.
             peer.gate = Some(Gate::discarding());
@@ -463,6 +521,9 @@ impl Generations {
         let has_changed = peer.known.history != history;
         peer.known.history = history;
         self.is_dirty |= has_changed;
+        if is_other_disk {
+            self.next_store = host.groups.now;
+        }
         if origin == Origin::Forked && !is_handled {
             self.raise(host, self.rollback(id, origin, partners));
         }
@@ -556,7 +617,7 @@ impl Generations {
 
     /// Whether a log was written since the last generation. Every vote and every ack needs a write.
     fn has_news(&self, last_write: WriteId) -> bool {
-        self.counted.is_some_and(|counted| last_write > counted)
+        self.counted.is_some_and(|counted| last_write > counted) && !self.is_unclaimed()
     }
 
     pub(super) fn deadline(&self, now: Time, last_write: WriteId) -> Option<Time> {
@@ -586,17 +647,18 @@ impl Generations {
         }
     }
 
-    /// Stores the time of a fork at once, because the meta group's replica may be set aside.
-    fn note_meta_fork(&mut self, host: &mut MetaHost) {
+    /// Stores at once that the meta group may have lost writes, because its forked replica may be set aside.
+    pub(super) fn note_meta_fork(&mut self, host: &mut MetaHost) {
         let is_forked = host.group().is_some_and(|it| it.member.raft.recovery().is_forked());
-        if is_forked && !self.is_meta_forked {
+        let may_lose_writes = core::mem::take(&mut host.groups.superseded.may_lose_meta_writes);
+        if may_lose_writes && !self.has_noted_meta_fork {
             let groups = &mut host.groups;
             groups.common.cluster.meta_forked_at = Some(groups.common.wall.at(groups.now));
             self.is_dirty = true;
             self.next_store = groups.now;
             host.is_view_stale = true;
         }
-        self.is_meta_forked = is_forked;
+        self.has_noted_meta_fork = is_forked && (self.has_noted_meta_fork || may_lose_writes);
     }
 
     /// Keeps the meta group's members for the comparisons at the next start, which precede its election.
@@ -645,6 +707,7 @@ impl Generations {
         };
         groups.out.push(Command::StoreGenerations(record.to_bytes()));
         self.storing = Some(record.own);
+        self.stores += 1;
         self.is_dirty = false;
         let pause = groups.config.timers.heartbeat / PER_HEARTBEAT;
         self.next_store = groups.now + pause.max(Duration::from_millis(1));

@@ -1,9 +1,11 @@
 //! Takes the updates that a rescued or restored meta group has lost back from the streams' logs.
 //!
 //! A stream's leader reports its logged configuration until its assignment has at least that number. The
-//! meta leader checks the report like a client's update. Invariant: no stream moves or scales because of it.
+//! meta leader checks the report like a client's update. A server reports a replica that the assignment lacks in
+//! the same way. Invariant: no stream moves or scales because of a report.
 
 use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::cluster::assignments::StreamKey;
@@ -15,7 +17,7 @@ use crate::internal::context::Context;
 use crate::internal::random::Random;
 use crate::jetstream::api::request::ApiRequest;
 use crate::jetstream::api::rules::requests::Asked;
-use crate::wire::{GoTime, StreamAssignment, StreamConfig};
+use crate::wire::{GoTime, StreamAssignment, StreamChange, StreamConfig};
 
 /// Runs after each step of the meta group. A report that it cannot act on now is repeated.
 pub(super) fn adopt(group: &mut Group, context: &mut Context<'_>) {
@@ -48,6 +50,13 @@ fn decide(
 ) -> Option<Decided> {
     let foresight = meta.foresight();
     let current = foresight.stream(&StreamKey::of_stream(report))?;
+    if let Some(peer) = report.forgotten_peer_of(current) {
+        let mut update =
+            StreamAssignment { subject: String::new(), reply: String::new(), ..current.clone() };
+        update.group.peers.insert(0, peer);
+        update.group.count_resize(&current.group);
+        return Some(Decided::Stream(StreamChange::Update, update.into()));
+    }
     if !report.has_later_update_than(current) || current.config.restore_id().is_some() {
         return None;
     }

@@ -12,7 +12,7 @@ mod barriers;
 mod disk_watch;
 mod evacuation;
 mod feed;
-mod generations;
+pub(crate) mod generations;
 mod lease;
 mod ledger;
 mod lost_updates;
@@ -242,7 +242,10 @@ impl Coordinator {
                     watch.receive(groups, from, pulse, vitals)
                 }
                 Control::MetaRead(_, _, exchange) => self.barriers.receive(host, from, exchange),
-                Control::Recovery(_, step) => self.surveys.receive(host, from, step),
+                Control::Recovery(_, step) => {
+                    self.surveys.receive(host, from, step);
+                    self.generations.iter_mut().for_each(|it| it.note_meta_fork(host));
+                }
                 Control::Server(server) if !server_report::has_release_tags(&server) => {
                     older_peers.add(groups, from);
                 }

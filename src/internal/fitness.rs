@@ -11,7 +11,7 @@ use crate::internal::clock_lead::ClockLead;
 use crate::internal::pairs::Pairs;
 use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::time::{Duration, Time};
-use crate::wire::control::{Condition, Unfit, Vitals};
+use crate::wire::control::{Condition, Revision, Unfit, Vitals};
 
 /// The ticks for which a peer must go on missing this node's pulses after it first said so.
 const DEAF_TICKS: u32 = 4;
@@ -36,6 +36,7 @@ pub(crate) struct Fitness {
 #[derive(Clone, Debug, Default)]
 struct Peer {
     reported: Condition,
+    revision: Revision,
     /// The ticks since it began to say that it misses this node's messages.
     missing_for: Option<u32>,
     is_deaf: bool,
@@ -70,6 +71,16 @@ impl Fitness {
     /// Whether a peer has sent a pulse since this node started.
     pub(crate) fn has_pulsed(&self, peer: PeerId) -> bool {
         self.peers.contains_key(&peer)
+    }
+
+    /// Whether a peer runs this release or a later one; `None` if it has sent no pulse.
+    pub(crate) fn is_upgraded(&self, peer: PeerId) -> Option<bool> {
+        Some(self.peers.get(&peer)?.revision >= Revision::CURRENT)
+    }
+
+    /// Whether a peer is known to run and to respond.
+    pub(crate) fn is_alive(&self, peer: PeerId) -> bool {
+        self.has_pulsed(peer) && self.is_responsive(peer)
     }
 
     pub(crate) fn unfit_peers(&self) -> impl Iterator<Item = (PeerId, Unfit)> {
@@ -140,7 +151,8 @@ impl Fitness {
             Some(Unfit::Stopped) => {}
             _ => _ = self.retired.remove(&from),
         }
-        *peer = Peer { reported, missing_for, is_deaf, ..Peer::default() };
+        *peer =
+            Peer { reported, revision: vitals.revision, missing_for, is_deaf, ..Peer::default() };
         self.is_isolated = false;
         is_deaf && !was_deaf
     }

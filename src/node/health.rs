@@ -155,10 +155,23 @@ impl Checkup {
             let Some((status, health)) = node.status(id).zip(node.health(id, now)) else {
                 continue;
             };
-            let is_outside = !named.assigned && !status.observer && !status.members.contains(&me);
+            let is_left_out = node.group_at(id).is_some_and(|it| it.member.is_left_out());
+            let is_outside = !named.assigned
+                && !status.observer
+                && (is_left_out || !status.members.contains(&me));
             let health = match health {
                 // Through a NATS server, a removed node still receives the leader's heartbeats.
-                Health::Healthy | Health::Applying { .. } if is_outside => Health::NotAMember,
+                Health::Healthy
+                | Health::Applying { .. }
+                | Health::LeaderSilent { .. }
+                | Health::NoLeader { .. }
+                    if is_outside =>
+                {
+                    Health::NotAMember
+                }
+                Health::Impaired(_) | Health::New(_) if is_outside && is_left_out => {
+                    Health::NotAMember
+                }
                 health => health,
             };
             let is_healthy = health.is_healthy() || is_starting(node, id, now);

@@ -76,7 +76,7 @@ impl Raft {
         let env = lend!(self, context);
         self.snapshots.check(env, &data)?;
         let peer_state = self.peer_state_of_snapshot(index).to_bytes();
-        let snapshot = InlineSnapshot { position, peer_state, data };
+        let snapshot = self.with_elections(context, InlineSnapshot { position, peer_state, data });
         self.write_snapshot(context, snapshot, Origin::Machine);
         Ok(())
     }
@@ -94,7 +94,7 @@ impl Raft {
         env.check_size(&data)?;
         self.machine_processed(index, index);
         let peer_state = self.peer_state_of_snapshot(index).to_bytes();
-        let snapshot = InlineSnapshot { position, peer_state, data };
+        let snapshot = self.with_elections(context, InlineSnapshot { position, peer_state, data });
         self.write_snapshot(context, snapshot, Origin::Machine);
         Ok(())
     }
@@ -118,7 +118,9 @@ impl Raft {
                 SnapshotRefusal::UnderWay
             }
             Ok(position) => {
-                let peer_state = self.peer_state_of_snapshot(position.index).to_bytes();
+                let members = self.peer_state_of_snapshot(position.index).to_bytes();
+                let peer_state =
+                    self.elections_for_chunks(context, position.index).around(&members);
                 let writer =
                     ChunkedWriter::new(&self.name, self.snapshot_label(position), peer_state);
                 return self.snapshots.begin_checkpoint(context.out, &self.log, position, writer);
@@ -136,7 +138,10 @@ impl Raft {
         match effect {
             None => {}
             Some(Effect::Halt(why)) => self.halt(context, why),
-            Some(Effect::Write(id, it)) => self.write_snapshot(context, it, Origin::Checkpoint(id)),
+            Some(Effect::Write(id, snapshot)) => {
+                let snapshot = self.with_elections(context, snapshot);
+                self.write_snapshot(context, snapshot, Origin::Checkpoint(id));
+            }
             Some(Effect::Place(it, Origin::Leader)) if !self.may_install(context, &it) => {
                 context.out.write(self.group, LogChange::DropSnapshotParts);
             }

@@ -10,6 +10,9 @@ use super::{Context, Load, Position, Raft, State, lend};
 use crate::command::LogChange;
 use crate::event::{Damage, Damaged};
 
+/// The failed catchups without a new snapshot after which a member stops campaigning.
+const MAX_BLOCKED: u8 = 3;
+
 impl Raft {
     /// Reports corrupt data. If it belongs to the log or the snapshot, starts to replace it.
     pub(crate) fn handle_corruption(&mut self, context: &mut Context<'_>, damaged: Damaged) {
@@ -32,15 +35,23 @@ impl Raft {
         self.note_damage(context, damaged);
     }
 
-    /// Whether a snapshot of the applied state would replace corrupt data.
+    /// Whether a snapshot of the applied state would replace corrupt data. The group may commit nothing
+    /// until a follower has caught up, so a blocked catchup does not wait for the end of the log.
     pub(crate) fn needs_snapshot(&self) -> bool {
-        self.corrupt_through.is_some_and(|index| index <= self.applies.applied())
-            && self.may_snapshot(true).is_ok()
+        let is_applied = self.corrupt_through.is_some_and(|index| index <= self.applies.applied());
+        (is_applied || self.blocked_catchups > 0) && self.may_snapshot(true).is_ok()
     }
 
     /// Notes that such a snapshot has begun. If it fails, the disk reports the data again.
-    pub(crate) const fn began_snapshot(&mut self) {
-        self.corrupt_through = None;
+    pub(crate) fn began_snapshot(&mut self) {
+        self.corrupt_through.take_if(|index| *index <= self.applies.applied());
+        self.blocked_catchups = 0;
+    }
+
+    /// Whether another election would only block a catchup again, because no snapshot can be taken. The group then
+    /// elects another member, or is stuck.
+    pub(super) const fn leads_in_vain(&self) -> bool {
+        self.blocked_catchups >= MAX_BLOCKED
     }
 
     /// Handles a load that found corrupt data. Returns false if only a restart can repair it,
@@ -64,6 +75,8 @@ impl Raft {
             _ => return false,
         };
         self.handle_corruption(context, damaged);
+        self.blocked_catchups =
+            self.blocked_catchups.saturating_add(self.corrupt_through.is_some().into());
         // Another member can serve the follower now. This fails if this one no longer leads.
         let _ = self.step_down(context, None);
         true

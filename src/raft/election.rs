@@ -131,7 +131,7 @@ impl Raft {
         }
         // No term follows the last one, and reusing it could lead to a second vote.
         let last_term = self.terms.promised() == Term::MAX;
-        let may_lead = self.may_lead;
+        let may_lead = self.may_lead && !self.leads_in_vain();
         inject_bug!(context.limits, HalfCaughtUpLeads, may_lead = true);
         let able = may_lead && !self.observer && self.is_intact() && !self.is_held_back();
         let skips = self.lagging.skipped_campaigns > 0 && !self.others().is_empty();

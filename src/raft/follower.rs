@@ -228,10 +228,14 @@ impl Raft {
             self.sightings.note_claim();
             return Ok(());
         }
+        if let Some(tail) = self.recovery.tail_mut().filter(|_| self.mandate.policy.takes_census)
+            && tail.defers_leader(context.now, context.timers.heartbeat)
+        {
+            return Ok(());
+        }
         self.recovery.leader_found();
         self.sightings.has_followed = true;
         self.discard_tail(context);
-        self.discard_log_without_snapshot(context);
         if term > self.terms.current() {
             self.terms.adopt(context.out, term);
             self.become_follower(context, Some(leader));
@@ -251,6 +255,9 @@ impl Raft {
             if follower.heard(context, leader, reply) {
                 self.report_role(context.out, Role::Follower);
             }
+        }
+        if !self.discard_log_without_snapshot(context, &entry) {
+            return Ok(());
         }
         self.take_live(context, entry, payload.clone());
         // An impaired member requests a catchup even without a gap, because the end marker of a

@@ -117,7 +117,7 @@ impl fmt::Display for Health {
             Self::Impaired(waits) => write!(f, "impaired: {waits}"),
             Self::New(waits) => write!(f, "joining: {waits}"),
             Self::NotAMember => {
-                f.write_str("not a member of this group: was the server renamed, or removed?")
+                f.write_str("not a member of this group: was the server renamed, or removed? `jetwake peer add` adds it")
             }
             Self::NoLeader { silent } => write!(f, "no leader for {}", Span(*silent)),
             Self::LeaderSilent { silent } => {

@@ -35,7 +35,7 @@ use crate::time::{Duration, Time};
 use crate::wake::Wake;
 use crate::wire::resend::Resend;
 use crate::wire::{
-    AppendEntryBuilder, AppendResponse, EntryKind, SnapshotRequest, SnapshotTransfer,
+    AppendEntryBuilder, AppendResponse, Election, EntryKind, SnapshotRequest, SnapshotTransfer,
     TransferMessage,
 };
 
@@ -262,7 +262,10 @@ impl Raft {
         }
         self.report_role(context.out, Role::Leader);
         let peer_state = self.membership.peer_state_at(self.log.last().index).to_bytes();
-        self.send_append(context, append_entry_of(&[(EntryKind::PeerState, &peer_state)]));
+        let id = self.election_id(context);
+        let mut entries = alloc::vec![(EntryKind::PeerState, &peer_state[..])];
+        entries.extend(id.as_ref().map(|id| (Election::ENTRY, &id[..])));
+        self.send_append(context, append_entry_of(&entries));
     }
 
     /// Queues an entry for the next [`flush`](Self::flush). `encode` must append `length` bytes.

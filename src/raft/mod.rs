@@ -28,6 +28,7 @@ mod compaction;
 mod corruption;
 mod drop_reason;
 mod election;
+mod elections;
 mod fail_stop;
 mod failover;
 mod first_election;
@@ -185,6 +186,8 @@ pub(crate) struct Raft {
     started_empty: bool,
     /// The record that a snapshot must cover to replace corrupt data.
     corrupt_through: Option<Index>,
+    /// The catchups of followers that such data has ended since the last snapshot.
+    blocked_catchups: u8,
     /// The snapshot to which the store was catching up before this start. The log has reached it.
     pub(crate) store_target: Index,
     room: room::Room,
@@ -338,6 +341,7 @@ impl Raft {
             lost_only_log_end: false,
             started_empty: false,
             corrupt_through: None,
+            blocked_catchups: 0,
             store_target: Index::ZERO,
             room: room::Room::default(),
             readers: Readers::default(),

@@ -36,6 +36,11 @@ impl Raft {
         self.recovery.is_intact()
     }
 
+    /// Whether this member could vote, or lead by itself, without hearing from a leader first.
+    pub(crate) fn may_promise(&self) -> bool {
+        !self.is_opening() && (self.recovery.may_vote(true) || self.is_survivor())
+    }
+
     /// Takes the result of a census of all members: their highest term, and the end of a log with
     /// every committed record. Returns whether this member is impaired, and now votes by that end.
     pub(crate) fn vote_by(&mut self, context: &mut Context<'_>, term: Term, end: Position) -> bool {
@@ -74,8 +79,10 @@ impl Raft {
             members: self.members().iter().collect(),
             previous_members: self.membership.before_pending(self.log.commit()).iter().collect(),
             has_leader: self.leader().is_some(),
+            elections: self.elections_through(self.log.last().index),
             // The leader counts on this member only after the ack that ends its catchup.
             is_complete: self.may_lead
+                && !self.leads_in_vain()
                 && self.recovery.tail().is_none()
                 && self.state.catchup().is_none(),
             ..self.recovery.tail().map_or(known, |tail| tail.replica(&self.log))

@@ -22,7 +22,7 @@ use crate::command::Report;
 use crate::event::Damage;
 use crate::ids::{Index, Term};
 use crate::recovery::Company;
-use crate::wire::{AppendEntryBuilder, EntryKind, PeerState};
+use crate::wire::{AppendEntryBuilder, Election, EntryKind, PeerState};
 
 impl Raft {
     /// Whether the log names this member and no other.
@@ -38,6 +38,15 @@ impl Raft {
     }
 
     /// Whether this member goes on alone after a loss, and has read all its records.
+    ///
+    /// | damage | behaviour |
+    /// |---|---|
+    /// | a corrupt record of a stream | It counts as an empty record, and the later ones stay. An atomic batch that it interrupts is lost whole, unless the store already has it. A mirror or source does not copy its messages again once it has later ones. If the store lacks the record and no message follows it, the stream skips sequences. |
+    /// | a corrupt record of a consumer | The consumer goes back to the state before it, and delivers the later messages again. With the later records, it would pass over the lost deliveries. A consumer without acks keeps them. |
+    /// | a stream's snapshot | The store's state replaces it. |
+    /// | the log may have lost its end | A stream skips sequences. Consumers and the meta group go on from their last record. |
+    /// | a corrupt record or snapshot of the meta group | It waits for a rescue. Without a consumer's assignment, a stream might remove the messages that it kept for it. |
+    /// | any loss in a plain group | It waits for a rescue, because only the application knows what a record meant. |
     pub(crate) fn recovers_alone(&self) -> bool {
         self.is_sole_member()
             && self.recovery.tail().is_none()
@@ -136,6 +145,8 @@ impl Raft {
         let renumbers =
             is_survivor || Incarnation::of(self.log.last().term) < Incarnation::of(self.term());
         entries.extend(renumbers.then(|| (EntryKind::PeerState, &alone[..])));
+        let id = self.election_id(context).filter(|_| renumbers);
+        entries.extend(id.as_ref().map(|id| (Election::ENTRY, &id[..])));
         entries.extend(entry.as_deref().map(|entry| (EntryKind::Normal, entry)));
         if !entries.is_empty() {
             self.append_alone(context, append_entry_of(&entries));

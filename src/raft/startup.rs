@@ -327,17 +327,31 @@ impl Raft {
         }
     }
 
-    /// Discards a log whose snapshot is missing once a leader can replace it, because it does not
-    /// show the members.
-    pub(super) fn discard_log_without_snapshot(&mut self, context: &mut Context<'_>) {
-        if self.snapshots.is_missing(&self.log) && !self.is_intact() {
-            self.revert_changes(Index::ZERO);
-            self.log.reset(Position::default(), context.out);
-            (self.applies, self.barrier, self.corrupt_through) = Default::default();
-            self.keeps_messages_apart();
-            self.loads.cancel(|_| true);
-            self.snapshots.cancel_loads();
+    /// Discards a log whose snapshot is missing, because it does not show the members. The store must
+    /// first have the records that a leader's `entry` shows to be committed. Returns false until then.
+    pub(super) fn discard_log_without_snapshot(
+        &mut self,
+        context: &mut Context<'_>,
+        entry: &AppendEntry,
+    ) -> bool {
+        if !self.snapshots.is_missing(&self.log) || self.is_intact() {
+            return true;
         }
+        // Logs with a record of one term are equal up to the earlier of the two.
+        let shared = entry.previous_index.min(self.log.last().index);
+        if self.log.term(shared) == Some(entry.previous_term) {
+            self.log.commit_to(shared.min(entry.commit));
+        }
+        if self.barrier.must_sync(&self.log) {
+            return false;
+        }
+        self.revert_changes(Index::ZERO);
+        self.log.reset(Position::default(), context.out);
+        (self.applies, self.barrier, self.corrupt_through) = Default::default();
+        self.keeps_messages_apart();
+        self.loads.cancel(|_| true);
+        self.snapshots.cancel_loads();
+        true
     }
 
     /// Handles records loaded during startup.

@@ -68,6 +68,7 @@ impl Fixture {
     pub(super) fn run<T>(&mut self, step: impl FnOnce(&mut Env<'_>) -> T) -> T {
         step(&mut Env {
             allowed: &Default::default(),
+            fitness: &Default::default(),
             view: view!(self),
             now: Time::ZERO,
             limits: &self.limits,

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::{Log, Membership, Position, Subjects};
 use crate::ids::{GroupId, GroupName, Index, PeerId, Term};
 use crate::internal::allowances::Allowances;
+use crate::internal::fitness::Fitness;
 use crate::internal::outbox::Outbox;
 use crate::internal::random::Random;
 use crate::limits::{Limits, Timers};
@@ -51,6 +52,7 @@ pub(crate) struct Env<'a> {
     pub(crate) now: Time,
     pub(crate) limits: &'a Limits,
     pub(crate) allowed: &'a Allowances,
+    pub(crate) fitness: &'a Fitness,
     pub(crate) timers: &'a Timers,
     pub(crate) random: &'a mut Random,
     pub(crate) out: &'a mut Outbox,
@@ -64,6 +66,7 @@ macro_rules! lend {
             now: $context.now,
             limits: $context.limits,
             allowed: &$context.common.allowed,
+            fitness: &$context.common.fitness,
             timers: $context.timers,
             random: $context.random,
             out: $context.out,

@@ -14,6 +14,25 @@ impl Replica {
         self.condition == Condition::Intact && self.provenance.leads
     }
 
+    /// Whether its log provably has every client's write that the log of `other` has.
+    ///
+    /// One election has one leader, which only appends. Two logs that share an election are therefore equal
+    /// up to the last record of its term that both have.
+    pub(crate) fn continues(&self, other: &Self) -> bool {
+        let written = other.provenance.written;
+        let is_kept = match (self.elections.of(written.term), other.elections.of(written.term)) {
+            (Some((id, _)), Some((theirs, _))) if id != theirs => false,
+            (Some((_, Some(next_term))), Some(_)) => written.index < next_term,
+            (Some((_, None)), Some(_)) => {
+                !self.is_term_assumed
+                    && self.last_term == written.term
+                    && written.index <= self.last_index
+            }
+            _ => false,
+        };
+        is_kept || written == LogPoint::default()
+    }
+
     /// Whether its log cannot follow the leader of `other`.
     pub(crate) fn has_parted_from(&self, other: &Self) -> bool {
         self.condition == Condition::Forked
@@ -22,6 +41,16 @@ impl Replica {
 }
 
 /// Whether the local replica may be set aside for the history of `other`.
+///
+/// | the replica | why that loses no write |
+/// |---|---|
+/// | has no client's write in its log, or is in memory | A group in memory promises nothing across such faults. |
+/// | has no client's write after the record from which the other history continues | The other has all its writes. A survivor knows that record from its rescue, and a restored server from its log at the start. |
+/// | is on a restored disk, and has taken no client's write since the restore | The operator has replaced that replica, and the group did not need it. |
+/// | was left behind by a rescue that needs no consent: as one of two members whose partner went on, or after its removal | It has committed nothing alone. |
+/// | responded to the census of a rescue that needs no consent, has no later write, and is not forked unless its restore was declared | That rescue loses nothing of its own history, or the declaration is the consent. |
+/// | is a consumer that a rescue has left behind | It only delivers messages again. |
+/// | was listed for a rescue that an operator confirmed, and has no later write | The operator has consented. |
 pub(crate) fn may_yield(facts: &Facts<'_>, own: &Replica, other: &Replica) -> bool {
     let Provenance { written, is_expendable, .. } = own.provenance;
     let has_nothing = facts.policy.in_memory || written == LogPoint::default();

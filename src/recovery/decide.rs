@@ -37,6 +37,14 @@ pub(crate) struct Decision {
 }
 
 /// Decides on a census. Returns `None` if the group has a leader, or a replica's state is about to change.
+///
+/// | finding | result |
+/// |---|---|
+/// | An operator has chosen this replica | It starts a new incarnation. |
+/// | An operator has consented, or [none is needed](needs_no_consent) | The best survivor starts a new incarnation. |
+/// | [The verdict](super::verdict::View::judge) has a remedy | The replica votes as that says, or goes on alone. |
+/// | No leader can be elected, for `lost_quorum` | The group is stuck. |
+/// | One could be, but nothing has changed for `catchup_silence` + 2 × `lost_quorum` | The group is stuck too, for example because no replica has all messages. |
 pub(crate) fn decide(phase: Phase, facts: &Facts<'_>, found: &Findings<'_>) -> Option<Decision> {
     let Some(verdict) = facts.view(found.replicas).judge() else {
         return found_blindly(facts, found);
@@ -78,6 +86,16 @@ pub(crate) fn decide(phase: Phase, facts: &Facts<'_>, found: &Findings<'_>) -> O
 }
 
 /// Whether no operator could do better than a rescue.
+///
+/// | finding | needs consent |
+/// |---|---|
+/// | The survivor is a copy that was set aside | yes |
+/// | A declared restore | no |
+/// | All replicas in files are empty, and the assignment may be outdated | yes |
+/// | Only servers that have left the meta group are missing, and [the group can do without them](outlives_removed_servers) | no, after `lost_quorum`, or at once if they have stopped and nothing is lost |
+/// | A plain group in files | yes |
+/// | The verdict is to continue | no, unless the survivor of a configured group has found corruption |
+/// | All servers respond, and the group is in memory, or is a stream or consumer with one replica | no, once it would be stuck |
 fn needs_no_consent(
     facts: &Facts<'_>,
     found: &Findings<'_>,
@@ -199,8 +217,9 @@ pub(crate) fn plan_rescue(
     let is_replacement = outlives_removed_servers(facts, found);
     let view = facts.view_of_members(found.replicas);
     let holders = || found.replicas.values().filter(|replica| replica.has_records());
-    let has_rival = holders().any(|replica| replica.condition == Condition::Forked)
+    let has_fork = holders().any(|replica| replica.condition == Condition::Forked)
         && (found.is_chosen || holders().count() > 1);
+    let has_rival = has_fork || facts.view(found.replicas).judge().is_some_and(|it| it.is_in_doubt);
     let next = highest.max(recorded).after(rescues, rank(facts, found, now));
     Rescue {
         incarnation: next.map(|next| if has_rival { next.replacing_history() } else { next }),
@@ -249,7 +268,15 @@ pub(crate) enum Encounter {
     Contest,
 }
 
-/// Decides on one response to a census.
+/// Decides on one response to a census. A replica of another history that may not yield acts as follows.
+///
+/// | finding | result |
+/// |---|---|
+/// | The other history has a leader | The replica is in *conflict*. It reports `Report::Conflict`, fails its health check, and keeps its data. The other history goes on. |
+/// | The same, but the replica's own leader or quorum took writes until they met | It tells the other history to stop, so neither serves. The group is stuck. A stream with one replica does not stop. |
+/// | The replica's history takes writes, and a newer incarnation does not | It goes on, and tells the other to stop. |
+/// | No history has a leader | The census decides. |
+/// | The replica is its group's only member | It goes on as such. |
 pub(crate) fn meet(facts: &Facts<'_>, own: &Replica, other: &Replica) -> Encounter {
     let own_incarnation = Incarnation::of(facts.disk.term);
     let incarnation = Incarnation::of(other.term);
@@ -385,8 +412,13 @@ fn found_blindly(facts: &Facts<'_>, found: &Findings<'_>) -> Option<Decision> {
         && !hears_enough(facts, found)
         && found.leaderless_for >= found.timers.lost_quorum;
     let action = if found.has_consent { Action::GoOnAlone } else { Action::Wait };
-    let verdict =
-        Verdict { survivor: facts.me, may_elect: false, is_complete: false, remedy: None };
+    let verdict = Verdict {
+        survivor: facts.me,
+        may_elect: false,
+        is_complete: false,
+        remedy: None,
+        is_in_doubt: false,
+    };
     is_stuck.then_some(Decision { action, is_stuck, verdict })
 }
 

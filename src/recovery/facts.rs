@@ -208,6 +208,13 @@ impl<'a> Facts<'a> {
         self.assignment.and_then(|it| it.update).is_some_and(|it| it < self.cluster.first_update)
     }
 
+    /// The servers to which a stream in files may have moved or grown without its assignment showing that.
+    pub(crate) fn forgotten_holders(&self) -> impl Iterator<Item = PeerId> {
+        let is_possible = self.may_be_outdated() && !self.policy.in_memory;
+        let servers = self.cluster.servers.iter().copied();
+        servers.filter(move |server| is_possible && !self.cluster.removed.contains(server))
+    }
+
     /// Whether a stream's log has a configuration that its assignment must not replace. The local meta
     /// replica may lag, or the meta group may have lost updates.
     pub(crate) fn has_newer_config(&self) -> bool {

@@ -46,6 +46,15 @@ pub(crate) fn needs_restart(facts: &Facts<'_>, cause: Cause) -> bool {
     !facts.cluster.keeps_generations || cause == Cause::Write || is_of_application
 }
 
+/// Decides whether a successor takes over.
+///
+/// | cause | the server |
+/// |---|---|
+/// | A read has failed, or a page of the index is corrupt | opens the replica again from its disk. It does so at once, and then after pauses that double up to 64 heartbeats. |
+/// | The replica cannot use its data | does the same twice. It then sets the data aside and copies the peers', if each quorum has a sound member that has committed as much. It does that once, unless the replica then runs for ten minutes. |
+/// | The same in the meta group, without such peers | leaves the replica halted, because opening it again would close the server's streams. |
+/// | A write has failed | needs a restart. After a failed fsync, only a start finds out what the disk holds. |
+/// | An application's state machine has failed, or the group is a configured plain one | needs a restart, because the state machine belongs to the application. |
 pub(crate) fn after_halt(
     facts: &Facts<'_>,
     found: &Findings<'_>,

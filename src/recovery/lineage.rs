@@ -17,8 +17,24 @@ pub(crate) enum Lineage {
 }
 
 impl History {
+    /// The history of an empty disk in its first run.
+    pub(crate) fn unclaimed(disk: u64, id: u64) -> Self {
+        Self {
+            disk,
+            rollbacks: 0,
+            runs: [Run { id, generation: 0, origin: Origin::Latest }].into(),
+        }
+    }
+
+    /// Whether the server may have voted or acknowledged on this disk. Until then, the disk proves no
+    /// rollback, and does not replace an earlier one.
+    pub(crate) fn is_claimed(&self) -> bool {
+        self.runs.last().is_some_and(|run| run.generation > 0)
+    }
+
     pub(crate) fn lineage(&self, known: &Self) -> Lineage {
-        let Some(last) = known.runs.last().filter(|_| self.disk <= known.disk) else {
+        let is_comparable = known.is_claimed() && self.disk <= known.disk;
+        let Some(last) = known.runs.last().filter(|_| is_comparable) else {
             return Lineage::Continues;
         };
         if self.disk < known.disk {

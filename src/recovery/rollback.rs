@@ -27,7 +27,20 @@ pub(crate) enum Taint {
     Forked,
 }
 
-/// Decides for one replica.
+/// Decides for one replica. The first row that applies counts, and any other replica goes on.
+///
+/// | server | its replica in files | becomes |
+/// |---|---|---|
+/// | the restored one | whose log names no other member | forked, because it leads without asking |
+/// | the restored one, on a disk that another copy has replaced since, also if it is restored a second time | any | forked |
+/// | the restored one, if it and its partners are a majority of the meta group by its own members, but not by the witness's | any | forked, because they have run a second cluster |
+/// | the restored one | in which it and its partners are no quorum | rolled back |
+/// | the restored one, in its first run since the restore | that has known no leader yet | rolled back |
+/// | the restored one, if it and its partners are a minority of the servers | of whose assigned servers they are no majority any longer | forked. Until its server has caught up with the meta group, the replica cannot tell, and so serves nothing. |
+/// | a witness of a server with partners | of whose members such servers are a quorum | forked |
+/// | a witness of a server with partners | that follows that server, or a partner unless each disk lacks a generation that the other knows | forked |
+/// | a witness of a server with partners | that knows no leader, if that server and its partners are a quorum, or a partner was a member | forked |
+/// | a witness of a server with partners | that is alone or knows no other leader, if that server is no member, but is assigned or, in a configured group, was one | forked |
 pub(crate) fn after_rollback(
     facts: &Facts<'_>,
     leadership: Leadership,

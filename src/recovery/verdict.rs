@@ -48,6 +48,8 @@ pub(crate) struct Verdict {
     /// Whether every server that could have a replica has described it.
     pub(crate) is_complete: bool,
     pub(crate) remedy: Option<Remedy>,
+    /// Whether the group waits only because no restored log provably continues all the others.
+    pub(crate) is_in_doubt: bool,
 }
 
 impl Replica {
@@ -69,7 +71,7 @@ impl Replica {
     }
 
     /// Whether its own disk or another member's went back in time.
-    const fn is_displaced(&self) -> bool {
+    pub(crate) const fn is_displaced(&self) -> bool {
         matches!(self.condition, Condition::RolledBack | Condition::Forked)
     }
 
@@ -119,7 +121,14 @@ impl View<'_> {
         named.chain(self.servers).copied().chain([self.me]).collect()
     }
 
-    /// Whether another member comes first whatever the ends of the two logs are.
+    /// Whether the log on this server provably has every client's write of all other replicas.
+    fn continues_all(&self, server: PeerId) -> bool {
+        self.replicas.get(&server).is_some_and(|own| {
+            self.existing().all(|(peer, other)| peer == server || own.continues(other))
+        })
+    }
+
+    /// Whether a replica may diverge from a member that comes first, whatever the ends of the two logs are.
     fn is_outranked(&self, replica: &Replica) -> bool {
         let (past, is_forked) = (replica.provenance, replica.condition == Condition::Forked);
         let outranks = |(peer, other): (PeerId, &Replica)| {
@@ -130,10 +139,10 @@ impl View<'_> {
                 && other.is_complete
                 && other.takes_part
                 && other.members.contains(&peer);
-            // The terms of a forked log say nothing about another history.
+            // The terms of a restored or forked log say nothing about another history.
             let is_preferred = is_intact && (is_forked || past.is_declared)
                 || is_unrestored && past.is_restored && (is_forked || past.is_declared);
-            is_whole_member && is_preferred
+            is_whole_member && is_preferred && !replica.continues(other)
         };
         self.existing().any(outranks)
     }
@@ -144,7 +153,9 @@ impl View<'_> {
         let has_whole = self
             .existing()
             .any(|(_, it)| it.has_records() && it.stream.is_some_and(|it| !it.catches_up));
-        let rank = |(_, it): &(PeerId, &Replica)| {
+        let is_restored =
+            self.existing().any(|(_, it)| it.is_displaced() || it.provenance.is_declared);
+        let rank = |(peer, it): &(PeerId, &Replica)| {
             // A copy may be of another history, so its sequences do not outrank a whole replica.
             let is_copy = it.condition == Condition::SetAside;
             let stored = it.stream.filter(|_| by_messages && !(is_copy && has_whole));
@@ -162,7 +173,18 @@ impl View<'_> {
             };
             // Among equals, the survivor of an interrupted rescue goes on.
             let tie = (it.stream.map(|it| it.count), Incarnation::of(it.term), it.end());
-            (stored, end, it.is_complete, it.condition == Condition::Intact, tie)
+            let has_all = is_restored && self.continues_all(*peer);
+            // Of two logs with all writes, a forked one may lack the group's last members.
+            let is_trusted = has_all && it.condition != Condition::Forked;
+            (
+                stored,
+                has_all,
+                is_trusted,
+                end,
+                it.is_complete,
+                it.condition == Condition::Intact,
+                tie,
+            )
         };
         // An emptied member that was added at run time is named only in the logs of others.
         let is_named = |peer: &PeerId, it: &Replica| {
@@ -286,7 +308,17 @@ impl View<'_> {
         has_mark && self.existing().all(is_accounted_for) || is_empty && self.was_declared
     }
 
-    /// Returns `None` if the group has a leader, or a replica's state is about to change.
+    /// Decides how the group goes on. Returns `None` if it has a leader, or a replica's state is about to change.
+    ///
+    /// | all servers respond, and | remedy |
+    /// |---|---|
+    /// | one of the two members of a configured stream is impaired | The intact one continues, because the other may have removed it and assigned sequences alone. |
+    /// | every quorum has an intact member | The others vote by the end of the best intact log. |
+    /// | the group is in memory | The best survivor continues. |
+    /// | a declared restore accounts for every loss | The best survivor continues if its log provably continues all the others. |
+    /// | every replica is empty | The best survivor continues. |
+    /// | the only member of a configured group was restored, and a learner has records | It continues if it has taken no write since. The learner's records may be of the lost history. |
+    /// | no other server is a member of a configured group | This one goes on alone. |
     pub(crate) fn judge(&self) -> Option<Verdict> {
         if self.replicas.values().any(|it| it.has_leader || it.condition == Condition::Busy) {
             return None;
@@ -323,22 +355,32 @@ impl View<'_> {
             && self.may_have_been_left(&survivor)
         {
             let remedy = Some(Remedy::Continue);
-            return Some(Verdict { survivor, may_elect: false, is_complete, remedy });
+            return Some(Verdict {
+                survivor,
+                may_elect: false,
+                is_complete,
+                remedy,
+                is_in_doubt: false,
+            });
         }
         let may_elect =
             (has_quorum || candidate.is_some()) && (holders > 1 || self.existing().any(can_lead));
+        let survivor = self.survivor()?;
+        let is_declared =
+            is_complete && !may_elect && !self.in_memory && self.is_declared(is_empty);
+        let is_in_doubt = is_declared && !self.continues_all(survivor);
         let remedy = match () {
-            () if !is_complete => None,
+            () if !is_complete || is_in_doubt => None,
             () if may_elect => candidate,
             () if self.in_memory => Some(Remedy::Continue),
-            () if self.is_declared(is_empty) => Some(Remedy::Restore),
+            () if is_declared => Some(Remedy::Restore),
             () if is_empty => Some(Remedy::Continue),
             () if let Some(only) = self.restored_beside_learner() => {
                 (only.is_complete && only.provenance.is_expendable).then_some(Remedy::Continue)
             }
             () => (self.target.is_none() && self.is_alone(self.me)).then_some(Remedy::Alone),
         };
-        Some(Verdict { survivor: self.survivor()?, may_elect, is_complete, remedy })
+        Some(Verdict { survivor, may_elect, is_complete, remedy, is_in_doubt })
     }
 }
 

@@ -33,8 +33,11 @@ const QUICK_ROUNDS: u32 = 4;
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 
 /// What a stuck group says in the log and in its health.
-pub(crate) const STUCK: &str = "the group cannot elect a leader: start its missing \
+const STUCK: &str = "the group cannot elect a leader: start its missing \
     servers, or run `jetwake rescue` if their data is lost";
+/// The same after a declared restore that no replica can continue by itself.
+const IN_DOUBT: &str = "the restored replicas may be of different histories, so the group \
+    waits: run `jetwake rescue` to choose";
 
 /// The state of a census.
 #[derive(Debug)]
@@ -130,6 +133,11 @@ impl Census {
     /// The replica from which a rescue would continue.
     pub(super) fn survivor(&self) -> Option<PeerId> {
         self.verdict.map(|verdict| verdict.survivor)
+    }
+
+    /// The cause and the remedy, if the group is stuck.
+    pub(super) fn why_stuck(&self) -> &'static str {
+        if self.verdict.is_some_and(|verdict| verdict.is_in_doubt) { IN_DOUBT } else { STUCK }
     }
 
     pub(super) fn newest_incarnation(&self) -> Incarnation {
@@ -339,8 +347,11 @@ impl Census {
     fn poll(&mut self, member: &Member, context: &mut Context<'_>, around: &Surroundings<'_>) {
         self.round += 1;
         let raft = &member.raft;
-        let mut servers: SortedSet<_> =
-            member.facts(around, &context.common.cluster).view(&self.replicas).electorate();
+        let facts = member.facts(around, &context.common.cluster);
+        let mut servers: SortedSet<_> = facts.view(&self.replicas).electorate();
+        if self.verdict.is_some_and(|verdict| !verdict.may_elect) {
+            servers.extend(facts.forgotten_holders());
+        }
         servers
             .extend(self.informant.iter().chain(raft.others().iter()).chain(self.responses.keys()));
         let poll = Poll {
@@ -383,7 +394,7 @@ impl Census {
             member.get_unstuck();
         } else if member.phase() != Phase::Stuck {
             member.enter(context, Phase::get_stuck);
-            context.out.report(member.id, Report::Stuck(STUCK.into()));
+            context.out.report(member.id, Report::Stuck(self.why_stuck().into()));
         }
         let raft = &mut member.raft;
         match action {

@@ -129,14 +129,15 @@ impl Member {
         replica
     }
 
-    /// Whether it has a live leader, and clients have written to it since it opened.
+    /// Whether it has a live leader, and clients have written to it since it opened. A pause that would
+    /// cause no election does not count.
     pub(super) fn takes_writes(
         &self,
         around: &Surroundings<'_>,
         now: Time,
         timers: &Timers,
     ) -> bool {
-        let health = self.raft.health_at(now, timers.heartbeat * 2);
+        let health = self.raft.health_at(now, timers.election_min);
         matches!(health, Health::Healthy | Health::Applying { .. })
             && around.is_in_service
             && self.raft.log().writes().has_new()

@@ -16,6 +16,7 @@ use crate::raft::{LostState, Position};
 use crate::recovery::Incarnation;
 use crate::recovery::decide::{Encounter, meet};
 use crate::time::Time;
+use crate::wire::Elections;
 use crate::wire::control::recovery::{Poll, Replica, Step};
 use crate::wire::control::{Channel, Control, RecoveryMessage};
 
@@ -54,9 +55,10 @@ pub(crate) fn send(out: &mut Outbox, me: PeerId, to: PeerId, step: Step) {
 }
 
 impl Replica {
-    /// Whether it names no more members than a group may have.
+    /// Whether it names no more members and elections than a group may have.
     pub(crate) fn fits(&self, limits: &Limits) -> bool {
         self.members.len().max(self.previous_members.len()) <= limits.members
+            && self.elections.len() <= Elections::MAX
     }
 }
 

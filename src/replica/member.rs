@@ -5,7 +5,7 @@
 use alloc::boxed::Box;
 use alloc::format;
 
-use super::census::{Census, STUCK};
+use super::census::Census;
 use super::divergence::{CONFLICT, Divergence};
 use super::halted::Halt;
 use super::{Action, Surroundings, send};
@@ -98,12 +98,19 @@ impl Member {
         self.survivor().or(self.conflict()).is_some() && self.describe(around).has_records()
     }
 
+    /// Whether a replica with a leader has told the census of members that do not include this server.
+    pub(crate) fn is_left_out(&self) -> bool {
+        let mut replicas = self.census().into_iter().flat_map(|census| census.replicas.values());
+        self.raft.leader().is_none()
+            && replicas.any(|other| other.has_leader && !other.members.contains(&self.raft.me()))
+    }
+
     /// Adds to Raft's health that an operator is needed.
     pub(crate) fn explain(&self, health: Health) -> Health {
         if self.conflict().is_some() {
             Health::Stuck(format!("conflict: {CONFLICT}"))
-        } else if self.survivor().is_some() {
-            Health::Stuck(format!("{health}; {STUCK}"))
+        } else if let Some(census) = self.census().filter(|_| self.survivor().is_some()) {
+            Health::Stuck(format!("{health}; {}", census.why_stuck()))
         } else {
             health
         }

@@ -116,6 +116,7 @@ pub use ext::catchup_state::CatchupState;
 pub use ext::comparison::{Comparison, ComparisonMessage};
 pub use ext::configure_stream::ConfigureStream;
 pub(crate) use ext::control;
+pub(crate) use ext::elections::{Election, Elections};
 pub(crate) use ext::message_ids::{ID_BYTES, KnownId, MessageIds, Omitted};
 pub use ext::range_digest::RangeDigest;
 pub(crate) use ext::record_request::RecordRequest;
@@ -135,10 +136,10 @@ pub use meta::raft_group::{LetGo, RaftGroup};
 pub(crate) use meta::snapshot::MetaSnapshotWriter;
 pub use meta::snapshot::{MetaSnapshot, MetaStream};
 pub use op::Op;
-pub(crate) use raft::append_entry::has_normal_entry;
 pub use raft::append_entry::{
     AppendEntry, AppendEntryBuilder, Entries, EntriesIter, Entry, EntryKind,
 };
+pub(crate) use raft::append_entry::{entry_of_kind, has_normal_entry};
 pub use raft::append_response::AppendResponse;
 pub use raft::named_peer::NamedPeer;
 pub use raft::peer_state::{DomainState, PeerState};

@@ -10,7 +10,7 @@ fn an_older_peer_is_named_and_gets_nothing_until_it_is_upgraded() {
     let mut servers = Servers::serving(3);
     servers.js_create(json!({ "name": "S", "num_replicas": 3 }));
     let old = servers.follower("S");
-    servers.without_revision.insert(old);
+    servers.revisions.insert(old, 0);
     servers.wait(Duration::from_secs(20));
     let names_release = |text: &String| text.contains(&server_name(old)) && text.contains("0.4.0");
     assert!(servers.complaints.iter().any(names_release), "{:?}", servers.complaints);
@@ -18,6 +18,6 @@ fn an_older_peer_is_named_and_gets_nothing_until_it_is_upgraded() {
     ok(servers.js_publish("S", "x"));
     servers.wait(Duration::from_secs(5));
     assert!(!servers.is_replicated("S", 3, 1));
-    servers.without_revision.clear();
+    servers.revisions.clear();
     servers.wait_for("the catchup", |servers| servers.is_replicated("S", 3, 1));
 }

@@ -397,6 +397,7 @@ fn corrupt_snapshot(servers: &mut Servers, at: usize) {
     {
         disk.perform(Command::Write { id: WriteId::ZERO, group, change });
     }
+    disk.perform(Command::StoreGenerations(servers.disk(at).generations()));
     servers.servers[at].disk = disk;
     servers.start(at);
 }

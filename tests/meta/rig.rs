@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use jetwake::command::{Answer, ClientCommand, Command, PageOperation, Report, Role, StoreChange};
 use jetwake::config::{GroupKind, MetaConfig};
-use jetwake::event::{ConsumerAction, Damage, Event, Failure, LostMessages, Request};
+use jetwake::event::{AsideCopy, ConsumerAction, Damage, Event, Failure, LostMessages, Request};
 use jetwake::ids::{ByteCount, GroupId, GroupName, RequestId};
 use jetwake::internals::cluster::{Resources, Server};
 use jetwake::internals::wire::control::{Channel, Control};
@@ -45,6 +45,8 @@ pub(crate) struct Rig {
     pub(crate) loses_confirmations: bool,
     /// The messages between servers that contain this text are lost.
     pub(crate) loses_text: Option<&'static str>,
+    /// Those whose subject starts with this text are lost.
+    pub(crate) loses_subject: Option<&'static str>,
     /// Servers that neither send nor receive messages of the meta group.
     pub(crate) behind: BTreeSet<usize>,
     /// Servers that receive no messages, and servers that receive none from outside their set.
@@ -54,8 +56,8 @@ pub(crate) struct Rig {
     pub(crate) write_times: BTreeMap<usize, Duration>,
     /// A replica whose log writes do not wait for those of other groups.
     pub(crate) writes_ahead: Option<(usize, GroupId)>,
-    /// Servers whose vitals arrive as those of release 0.3.0, which have no revision.
-    pub(crate) without_revision: BTreeSet<usize>,
+    /// Servers whose vitals arrive with the revision of an earlier release: 0 for 0.3.0, and 6 for 0.4.0.
+    pub(crate) revisions: BTreeMap<usize, u8>,
     /// The number of elections that each server has won.
     pub(crate) elections: BTreeMap<usize, usize>,
     /// The erasures that each server has passed to its disk.
@@ -174,6 +176,17 @@ impl Hooks for Rig {
                 let count = name.and_then(|it| Some(servers.disk(at).store(it)?.messages.len()));
                 servers.set_aside.extend(count);
             }
+            Command::ListCopies => {
+                let (disk, open) = (servers.disk(at), &servers.groups[at].open);
+                let closed = disk.groups().filter(|name| !open.values().any(|open| open == *name));
+                let copy = |name: &GroupName| {
+                    let messages = &disk.store(name)?.messages;
+                    let (count, last) = (messages.len() as u64, *messages.keys().last()?);
+                    Some(AsideCopy::new(name.clone(), name.to_string(), count, last))
+                };
+                servers.queue(at, Event::Copies(closed.filter_map(copy).collect()));
+                return None;
+            }
             Command::CutStream { name, .. } => {
                 let count = servers.disk(at).store(name).map(|store| store.messages.len());
                 servers.cut.extend(count);
@@ -207,12 +220,12 @@ impl Hooks for Rig {
 
     fn route(servers: &mut Servers, from: usize, to: usize, mut event: Event) {
         if let Event::Received { subject, payload, .. } = &mut event
-            && servers.without_revision.contains(&from)
+            && let Some(&revision) = servers.revisions.get(&from)
             && subject.as_bytes().starts_with(b"$JSC.PULSE.")
             && let shorter = payload.slice(..payload.len() - 1)
             && Control::decode(Channel::Pulse, &shorter).is_ok()
         {
-            *payload = shorter;
+            *payload = shorter.iter().copied().chain((revision > 0).then_some(revision)).collect();
         }
         if let Event::Received { subject, payload, .. } = &event {
             // A server that has restarted takes no other message before this comparison.
@@ -223,6 +236,9 @@ impl Hooks for Rig {
             if either(&servers.cut_off)
                 || servers.loses_confirmations && has("Nats-Last-Consumer")
                 || servers.loses_text.is_some_and(has)
+                || servers
+                    .loses_subject
+                    .is_some_and(|it| subject.as_bytes().starts_with(it.as_bytes()))
                 || servers.deaf.contains(&to)
                 || servers.island.contains(&from) != servers.island.contains(&to)
                 || of_meta && either(&servers.behind)

@@ -11,6 +11,7 @@ mod copies;
 mod damage;
 mod declared;
 mod forks;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 

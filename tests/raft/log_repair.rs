@@ -131,10 +131,19 @@ fn a_member_with_a_corrupt_record_votes_by_the_end_of_its_log() {
 }
 
 #[test]
+fn a_leader_costs_no_records_after_a_corrupt_one_that_another_member_supplies() {
+    let (mut node, mut other) = (first(&[5]), member(["n2", "n1", "n3"], 4, &[2]));
+    wait_out_doubts(&mut node, &Append::by("n3", 4).after(4, 6).commit(6));
+    assert_eq!(node.disk.durable_log().last(), Index::new(6));
+    exchange(&mut node, &mut other);
+    assert!(is_intact(&node));
+}
+
+#[test]
 fn a_leader_replaces_the_records_from_a_corrupt_one_on() {
     let mut node = first(&[5]);
-    wait_out_doubts(&mut node);
     let heartbeat = Append::by("n3", 4).after(4, 6).commit(6);
+    wait_out_doubts(&mut node, &heartbeat);
     node.hear(&heartbeat);
     assert!(node.disk.durable_log().is_impaired());
     assert_eq!((node.disk.durable_log().last(), node.acks()), (Index::new(4), vec![]));
@@ -147,7 +156,7 @@ fn a_leader_replaces_the_records_from_a_corrupt_one_on() {
 #[test]
 fn a_vote_that_waits_for_the_disk_is_dropped_when_the_log_is_truncated() {
     let mut node = first(&[5]);
-    wait_out_doubts(&mut node);
+    wait_out_doubts(&mut node, &Append::by("n3", 4).after(4, 6));
     node.hold_writes();
     node.ask_vote("n2", 5, 4, 6);
     node.hear(&Append::by("n2", 5).after(4, 6));

@@ -261,7 +261,7 @@ fn damage_that_is_found_again_is_listed_once() {
         other => panic!("{other:?}"),
     };
     assert_eq!(listed(&node), (1, 1));
-    wait_out_doubts(&mut node);
+    wait_out_doubts(&mut node, &after(3).commit(3));
     // The same place of the log goes bad again before anything is repaired.
     node.hear(&after(3).commit(3));
     node.feed(&record(1).led_in(1));
@@ -514,7 +514,7 @@ fn a_member_is_whole_only_when_the_snapshot_that_heals_it_is_on_disk() {
     let mut node = follower(3, 3);
     node.restart_after(|disk| disk.spoil_record(1));
     assert!(matches!(node.status().standing, RecoveryStatus::Impaired(_)));
-    wait_out_doubts(&mut node);
+    wait_out_doubts(&mut node, &after(5).commit(5));
     node.hear(&after(5).commit(5));
     node.hold_writes();
     node.feed(&after(5).commit(5).led_in(1).snapshot("state", &MEMBERS));

@@ -34,7 +34,7 @@ pub(super) struct Format {
 impl Format {
     const OLDEST: u8 = 2;
     const OLDEST_ENCRYPTED: u8 = 4;
-    const CURRENT: u8 = 7;
+    const CURRENT: u8 = 8;
     pub(super) const PLAIN: Self = Self { number: Self::CURRENT, is_encrypted: false };
     pub(super) const ENCRYPTED: Self = Self { number: Self::CURRENT, is_encrypted: true };
 

@@ -148,7 +148,7 @@ fn a_rolling_upgrade_under_load_loses_and_doubles_no_message() {
             cluster.run(node);
             load.await_more(&cluster, node);
             let format = std::fs::read_to_string(cluster.dir(node).join("format")).unwrap();
-            assert_eq!(format, "jetwake disk 7\n");
+            assert_eq!(format, "jetwake disk 8\n");
         }
         drop(publishing);
         let stored = publisher.join().expect("the publisher succeeds");

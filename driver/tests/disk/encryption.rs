@@ -45,7 +45,7 @@ fn encryption_is_turned_on_and_its_key_changed_and_a_wrong_key_changes_nothing()
     wait_for("encryption", || (!dir.join("segments/0000000001.seg").exists()).then_some(()));
     disk.close();
     assert!(!readable(b"record 7 of") && !readable(b"odd/name"));
-    assert_eq!(format(dir), "jetwake disk 7 encrypted\n");
+    assert_eq!(format(dir), "jetwake disk 8 encrypted\n");
 
     let before = files(dir);
     assert_contains(Disk::open(dir, &names(), drop).unwrap_err(), "no key is set");

@@ -47,7 +47,7 @@ fn a_directory_of_format_3_opens_whole() {
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/disk/format-3.tar.xz");
     Program::new("tar").args(["-xJf", archive]).current_dir(&dir).run().succeeds();
     let groups = STREAMS.map(|(group, ..)| GroupName::new(group).unwrap());
-    for format in ["jetwake disk 3\n", "jetwake disk 7\n"] {
+    for format in ["jetwake disk 3\n", "jetwake disk 8\n"] {
         assert_eq!(fs::read_to_string(dir.path().join("format")).unwrap(), format);
         assert_contains(jetwake(&["check"]).arg(dir.path()).run().succeeds(), "no damage found");
         let mut rig = Rig::with(dir.path(), &groups);

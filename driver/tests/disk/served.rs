@@ -186,6 +186,11 @@ async fn parity_of_the_first_version_restores_a_sector_and_is_replaced() {
 }
 
 #[tokio::test]
+async fn a_directory_of_format_7_opens_whole() {
+    is_protected_after_one_start(7).await;
+}
+
+#[tokio::test]
 async fn a_directory_of_format_6_opens_whole() {
     with_fixture(6).await.start(PROGRAM).await.finds_everything().await;
 }
@@ -207,7 +212,7 @@ async fn a_declared_restore_keeps_a_single_servers_data_and_skips_sequences() {
     assert_eq!(client.next().await.payload, payload(3));
 }
 
-/// A stopped server with a directory of an earlier format. `JETWAKE_WRITE_FORMAT_4`, `_5` or `_6` names a
+/// A stopped server with a directory of an earlier format. `JETWAKE_WRITE_FORMAT_4` to `_7` names a
 /// release with that format, which then writes the fixture again.
 async fn with_fixture(version: u8) -> Server {
     let archive = &format!("{}/tests/disk/format-{version}.tar.gz", env!("CARGO_MANIFEST_DIR"));
@@ -236,7 +241,7 @@ async fn is_protected_after_one_start(version: u8) {
     }
     server.start(PROGRAM).await;
     server.process.kill(0);
-    assert_eq!(format(), "jetwake disk 7 encrypted\n");
+    assert_eq!(format(), "jetwake disk 8 encrypted\n");
     server.survives_each_bad_sector().await;
 }
 

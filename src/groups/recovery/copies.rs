@@ -21,6 +21,8 @@ pub(in crate::groups) struct Copies {
     /// Whether the driver owes a list, and whether the copies have changed since it was asked.
     is_listing: bool,
     is_stale: bool,
+    /// Whether the list is from before the server learned its assignments.
+    is_expired: bool,
     /// The groups in [`Phase::Reinstating`].
     due: SortedSet<GroupId>,
 }
@@ -39,7 +41,28 @@ impl Copies {
         this.is_listing = false;
         if core::mem::take(&mut this.is_stale) {
             Self::refresh(groups);
+        } else {
+            this.is_expired = false;
         }
+    }
+
+    /// Asks for a new list, because other groups may be open than at the last one.
+    pub(super) fn expire(groups: &mut Groups) {
+        Self::refresh(groups);
+        groups.copies.is_expired = groups.copies.is_listing;
+    }
+
+    pub(super) const fn is_expired(&self) -> bool {
+        self.is_expired
+    }
+
+    /// Whether the disk has a replica of this group with messages, which was not open at the last list.
+    pub(super) fn has_unassigned(&self, group: &GroupName) -> bool {
+        self.by_group
+            .get(group)
+            .into_iter()
+            .flatten()
+            .any(|it| it.is_unassigned() && it.messages > 0)
     }
 
     /// Asks the driver for a new list.

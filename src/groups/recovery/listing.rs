@@ -82,8 +82,10 @@ pub(super) fn entry(groups: &Groups, group: &Group, census: &Census, name: Strin
         may_lose.push_str("; also what the survivor cannot read");
     }
     for (peer, other) in census.replicas.iter().filter(|(peer, _)| **peer != groups.me) {
-        let may_differ = [&own, other].iter().any(|replica| replica.condition == Condition::Forked);
-        if may_differ && other.has_records() {
+        let is_of_restore = |replica: &Replica| {
+            replica.condition == Condition::Forked || replica.provenance.is_declared
+        };
+        if (is_of_restore(&own) || is_of_restore(other)) && !own.continues(other) {
             may_lose.push_str(&format!("; {}", only_on(groups, group, peer, other)));
         }
     }

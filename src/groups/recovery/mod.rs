@@ -3,6 +3,7 @@
 //! `gather` shows a member its surroundings, and `actions` performs what it asks for. A stuck group
 //! waits for an operator's `rescue`, for which `listing` describes it. The replicas that a rescue has left
 //! behind are `set_aside`, and `copies` brings one back. `rollback` covers the replicas that are not open.
+//! `unassigned` has the meta group take back a replica that it has forgotten.
 //! This file passes the other servers' messages to the members.
 
 mod actions;
@@ -13,6 +14,7 @@ mod listing;
 mod rescue;
 pub(crate) mod rollback;
 mod set_aside;
+mod unassigned;
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -62,7 +64,7 @@ pub(super) fn assignments_known(groups: &mut Groups) {
         groups.with(id, |_, _| {});
     }
     Superseded::report_unassigned(groups);
-    Copies::refresh(groups);
+    Copies::expire(groups);
     Tickets::meta_serves(groups);
 }
 
@@ -169,11 +171,14 @@ fn answer_poll(groups: &mut Groups, sender: PeerId, poll: Poll) {
     }
     let awaits_meta =
         poll.assigned && groups.meta.is_some() && !groups.common.cluster.knows_assignments;
+    let is_unopened = poll.assigned && !awaits_meta && named(groups, &poll.group).is_none();
+    let may_open = is_unopened && unassigned::claim(groups, &poll.group);
     let replica = match named(groups, &poll.group) {
         Some(group) if !(awaits_meta && group.member.raft.is_opening()) => group
             .member
             .describe_to(&surroundings(group), sender, groups.now, &groups.config.timers),
         _ if awaits_meta => Replica { condition: Condition::AwaitsMetaGroup, ..Replica::default() },
+        _ if may_open => Replica { condition: Condition::Busy, ..Replica::default() },
         _ => Replica { condition: Condition::NoReplica, ..Replica::default() },
     };
     if let Some(id) = find(groups, &poll.group) {
@@ -218,6 +223,10 @@ fn readmit(group: &mut Group, context: &mut Context<'_>, peer: PeerId) {
 
 fn take_response(groups: &mut Groups, id: GroupId, response: Response) {
     let Some((member, around)) = groups.slots.get_mut(id).map(lend) else { return };
+    if Some(id) == groups.meta && member.raft.recovery().is_forked() && response.replica.serves() {
+        groups.superseded.may_lose_meta_writes |=
+            !response.replica.continues(&member.describe(&around));
+    }
     let time = (groups.now, &groups.config.timers);
     match member.take_response(&around, &groups.common.cluster, time, response) {
         None => {}

@@ -14,10 +14,11 @@ use super::{Copies, surroundings};
 use crate::exchange::{Choice, Listing};
 use crate::groups::Groups;
 use crate::groups::group::Group;
-use crate::ids::GroupId;
+use crate::ids::{GroupId, Index, PeerId};
 use crate::raft::Health;
+use crate::replica::Census;
 use crate::time::Time;
-use crate::wire::control::recovery::{HaltedReplica, StuckGroup, StuckList};
+use crate::wire::control::recovery::{Condition, HaltedReplica, StuckGroup, StuckList};
 
 /// Maximum groups in a response, which must fit into one NATS message.
 pub(crate) const MAX_LISTED: usize = 500;
@@ -60,6 +61,12 @@ fn push(list: &mut StuckList, entry: impl FnOnce() -> StuckGroup) {
         true => list.groups.push(entry()),
         false => list.omitted += 1,
     }
+}
+
+/// Whether this server's replica is empty, and a server that awaits the meta group may have a better one.
+fn may_have_unseen_replica(me: PeerId, census: &Census) -> bool {
+    census.replicas.get(&me).is_some_and(|own| own.last_index == Index::ZERO)
+        && census.replicas.values().any(|it| it.condition == Condition::AwaitsMetaGroup)
 }
 
 impl Tickets {
@@ -108,6 +115,7 @@ impl Tickets {
                     list.waiting += u64::from(group.member.takes_part(&surroundings(group)));
                     listed.others.push(group.id);
                 }
+                Some(_) if may_have_unseen_replica(groups.me, census) => list.waiting += 1,
                 Some(_) => {
                     listed.survivors.push(group.id);
                     push(list, || entry(groups, group, census, name));

@@ -37,6 +37,8 @@ pub(crate) struct Superseded {
     streams: Vec<(GroupName, String)>,
     /// Whether there was a previous meta group in this run.
     pub(super) has_replaced_meta: bool,
+    /// Whether the meta group's replica is forked, and may have writes that the serving history lacks.
+    pub(crate) may_lose_meta_writes: bool,
 }
 
 impl Superseded {

@@ -27,7 +27,7 @@ use crate::subject::{self, Subject};
 use crate::time::Time;
 use crate::wire::ConfigureStream;
 use crate::wire::resend::{Delivery, Echo, Resend, Span};
-use crate::wire::{AppendEntry, AppendEntryBuilder, EntryKind, SnapshotRequest};
+use crate::wire::{AppendEntry, AppendEntryBuilder, Elections, EntryKind, SnapshotRequest};
 
 /// The window, in bytes, for a follower that has not reported progress yet.
 const FIRST_WINDOW: u64 = 32 << 10;
@@ -266,6 +266,8 @@ impl CatchupSender<'_, '_> {
         let View { me, term, log, .. } = *self.env.view;
         let lacks_ids = self.snapshots.may_have_ids && !self.env.view.has_only_jetwake_members;
         let data = if lacks_ids { &ConfigureStream::without_message_ids(data) } else { data };
+        let takes_elections = self.env.fitness.is_upgraded(self.peer) == Some(true);
+        let peer_state = if takes_elections { peer_state } else { Elections::split(peer_state).0 };
         let entries = [(EntryKind::Snapshot, &data[..]), (EntryKind::PeerState, peer_state)];
         let builder = append_entry_of(&entries);
         builder.finish(me, term, log.commit(), position.term, position.index, Term::ZERO)

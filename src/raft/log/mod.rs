@@ -19,6 +19,7 @@ use crate::command::LogChange;
 use crate::ids::{ByteCount, GroupId, Index, LogSize, Term, WriteId};
 use crate::internal::outbox::Outbox;
 use crate::internal::sorted::SortedMap;
+use crate::wire::{Election, entry_of_kind};
 use size::Sizes;
 use writes::Writes;
 
@@ -46,7 +47,7 @@ pub(crate) struct Log {
     base: Position,
     last: Index,
     /// The first record of each term, ascending, so that `term` needs no disk read.
-    terms: VecDeque<Position>,
+    terms: VecDeque<Election>,
     /// Appended and not yet reported durable, ascending.
     writing: VecDeque<(WriteId, Index)>,
     durable: Index,
@@ -146,10 +147,10 @@ impl Log {
         if index < self.base.index || index > self.last {
             return None;
         }
-        if let Some(last) = self.terms.back().filter(|run| run.index <= index) {
+        if let Some(last) = self.terms.back().filter(|run| run.first <= index) {
             return Some(last.term);
         }
-        let runs = self.terms.partition_point(|run| run.index <= index);
+        let runs = self.terms.partition_point(|run| run.first <= index);
         runs.checked_sub(1).and_then(|run| self.terms.get(run)).map(|run| run.term)
     }
 
@@ -181,12 +182,22 @@ impl Log {
     fn note(&mut self, term: Term, record: &Bytes) {
         let index = self.last.next();
         if self.last().term != term || self.terms.is_empty() {
-            self.terms.push_back(Position { index, term });
+            let id = entry_of_kind(record, Election::ENTRY).and_then(|id| id.try_into().ok());
+            self.terms.push_back(Election {
+                term,
+                first: index,
+                id: id.map_or(0, u64::from_le_bytes),
+            });
         }
         self.sizes.push(index, record.len() as u64);
         self.writes.note(Position { index, term }, record);
         self.cache.push(index, record.clone());
         self.last = index;
+    }
+
+    /// The terms of the records.
+    pub(super) fn elections(&self) -> impl Iterator<Item = Election> {
+        self.terms.iter().copied()
     }
 
     /// Removes every record after `last`.
@@ -200,7 +211,7 @@ impl Log {
             return;
         }
         out.write(self.group, LogChange::Truncate { last });
-        while self.terms.pop_back_if(|run| run.index > last).is_some() {}
+        while self.terms.pop_back_if(|run| run.first > last).is_some() {}
         while self.writing.pop_back_if(|(_, index)| *index > last).is_some() {}
         self.sizes.truncate(last);
         self.replaced.retain(|index, _| *index <= last);
@@ -225,7 +236,7 @@ impl Log {
         }
         out.write(self.group, LogChange::Compact { through });
         self.base = Position { index: through, term };
-        while self.terms.get(1).is_some_and(|run| run.index <= self.first()) {
+        while self.terms.get(1).is_some_and(|run| run.first <= self.first()) {
             self.terms.pop_front();
         }
         if self.last == through {
@@ -262,10 +273,10 @@ impl Log {
         holds!(durable <= last, "{durable} is durable, but the log ends at {last}");
         let (writing, unwritten) = (self.writing.len() as u64, last.since(durable));
         holds!(writing == unwritten, "{unwritten} records are not on disk, {writing} in flight");
-        let ascend = |(a, b): (&Position, &Position)| a.index < b.index && a.term <= b.term;
+        let ascend = |(a, b): (&Election, &Election)| a.first < b.first && a.term <= b.term;
         let terms = self.terms.iter().zip(self.terms.iter().skip(1)).all(ascend);
         holds!(terms, "terms decrease: {:?}", self.terms);
-        let first = self.terms.front().map_or(last.next(), |run| run.index);
+        let first = self.terms.front().map_or(last.next(), |run| run.first);
         holds!(first <= self.first() || last == base, "records before {first} have no term");
         holds!(self.cache.ends_at(last), "the newest records in memory do not end at {last}");
         Ok(())

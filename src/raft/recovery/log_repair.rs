@@ -7,8 +7,8 @@
 //!
 //! Invariant: until the whole log is read, the member neither campaigns nor acknowledges, and it
 //! votes by the end of the log on its disk. Nothing is written, so a crash restarts the repair. If
-//! a leader makes contact first, the member discards the unread records and recovers them from that
-//! leader (see `recovery`).
+//! a leader makes contact and no member supplies the record, the member discards the unread records
+//! and recovers them from that leader (see `recovery`).
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -24,7 +24,7 @@ use crate::internal::outbox::Outbox;
 use crate::internal::sorted::SortedMap;
 use crate::raft::{DropReason, Env, Load, Loads, Log, Position, View, check_identity, send_to};
 use crate::subject::{self, Subject};
-use crate::time::Time;
+use crate::time::{Duration, Time};
 use crate::wire::control::recovery::Replica;
 use crate::wire::{AppendEntry, AppendEntryBuilder, EntryKind, Op, RecordRequest};
 
@@ -49,6 +49,8 @@ pub(crate) struct UnreadTail {
     /// Whether a record that the store lacks was skipped, and no message has followed it.
     hides_sequences: bool,
     step: Step,
+    /// The time from which a leader's contact ends the wait for the missing record.
+    yields_at: Option<Time>,
     inbox: Subject,
     loads: Loads,
 }
@@ -138,7 +140,15 @@ impl UnreadTail {
 
     pub(crate) fn await_record(&mut self, env: &mut Env<'_>, anchor: Option<Position>) {
         (self.anchor, self.step) = (anchor, Step::Missing { retry_at: env.now });
+        self.yields_at = None;
         self.request_record(env);
+    }
+
+    /// Notes a leader's contact. Returns whether the repair goes on, which keeps the unread records in case
+    /// that leader fails. A missing record gets two heartbeats.
+    pub(crate) fn defers_leader(&mut self, now: Time, heartbeat: Duration) -> bool {
+        self.step == Step::Loading
+            || self.deadline().is_some() && now < *self.yields_at.get_or_insert(now + heartbeat * 2)
     }
 
     /// Requests the missing record from every other member, if a request is due.
@@ -246,6 +256,7 @@ impl Recovery {
             replaced: 0,
             hides_sequences: false,
             step: Step::Loading,
+            yields_at: None,
             inbox,
             loads,
         }));
@@ -289,7 +300,7 @@ impl Recovery {
         self.lose_records(env, tail.damage);
         env.view.log.end_here(env.out);
         // The leader may fail, and its successor need this member's vote.
-        self.voting_end = knows_end.then_some(end);
+        self.voting_end = knows_end.then(|| end.into());
     }
 
     /// Gives up the corrupt record, if one is missing, and returns an empty one to take its place.

@@ -154,7 +154,7 @@ pub(crate) struct Recovery {
     found: Vec<Damage>,
     /// The end by which this member votes while it is impaired: that of a log with every committed
     /// record, or of its own before it discarded corrupt records.
-    voting_end: Option<Position>,
+    voting_end: Option<Box<Position>>,
     /// Whether several members have lost their votes, and no leader has made contact since.
     skips_terms: bool,
     /// The members that have asked for terms while this one was impaired.
@@ -257,12 +257,12 @@ impl Recovery {
     /// Whether a candidate may get a vote. A member that repairs its log still knows where it ends.
     pub(super) fn may_vote(&self, is_member: bool) -> bool {
         matches!(self.state, RecoveryState::Intact)
-            || self.voting_end.is_some_and(|end| end.index > Index::ZERO || is_member)
+            || self.voting_end.as_ref().is_some_and(|end| end.index > Index::ZERO || is_member)
     }
 
     /// The end of the log that a candidate's must reach to get this member's vote.
     pub(super) fn voting_end(&self, log: &Log) -> Position {
-        self.voting_end.unwrap_or_else(|| self.stored_end(log))
+        self.voting_end.as_ref().map_or_else(|| self.stored_end(log), |end| **end)
     }
 
     pub(crate) fn stored_end(&self, log: &Log) -> Position {
@@ -272,7 +272,7 @@ impl Recovery {
     /// Makes an impaired member vote by `end`. Returns whether it is impaired.
     pub(super) fn vote_by(&mut self, end: Position) -> bool {
         let is_impaired = matches!(self.state, RecoveryState::Impaired(..)) || self.tail.is_some();
-        self.voting_end = is_impaired.then_some(end);
+        self.voting_end = is_impaired.then(|| end.into());
         is_impaired
     }
 

@@ -166,12 +166,13 @@ impl Snapshots {
     }
 
     fn write_chunk(&mut self, env: &mut Env<'_>, id: CheckpointId, bytes: &Bytes) {
-        let (limit, part) = (env.max_file_data(), env.chunk_size());
+        let (limit, part) = (env.limits.snapshot_file.get(), env.chunk_size());
         let max = env.limits.snapshot_parts_in_flight.get();
         let group = self.group;
         let Some(checkpoint) = self.checkpoint_of(env.out, id) else { return };
         let (found, waits) = (bytes.len() as u64, checkpoint.writer.in_flight());
         let data = checkpoint.writer.data().saturating_add(found);
+        let limit = limit.saturating_sub(checkpoint.writer.overhead());
         if data > limit {
             let why = SnapshotRefusal::TooLarge { limit, found: data };
             return self.end_checkpoint(env.out, &why);

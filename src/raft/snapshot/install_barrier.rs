@@ -78,8 +78,13 @@ impl InstallBarrier {
     pub(crate) fn must_sync_first(&mut self, log: &mut Log, snapshot: Position) -> bool {
         if self.separate_store {
             log.commit_to(self.committed_before(log.last(), snapshot));
-            self.awaiting_sync = self.synced < log.commit();
         }
+        self.must_sync(log)
+    }
+
+    /// Whether the log has committed messages that are not durable in the store yet. It then waits for that.
+    pub(crate) fn must_sync(&mut self, log: &Log) -> bool {
+        self.awaiting_sync = self.separate_store && self.synced < log.commit();
         self.awaiting_sync
     }
 

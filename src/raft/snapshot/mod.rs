@@ -222,12 +222,6 @@ impl Env<'_> {
         file.min(message).saturating_sub(peers)
     }
 
-    /// Maximum bytes of data in a chunked snapshot, which is never entirely in memory.
-    pub(super) fn max_file_data(&self) -> u64 {
-        let peers = self.view.membership.peer_state_at(self.view.dispatched).encoded_len() as u64;
-        self.limits.snapshot_file.get().saturating_sub(RaftSnapshot::LEN_MIN as u64 + peers)
-    }
-
     pub(super) fn check_size(&self, data: &Bytes) -> Result<(), SnapshotRefusal> {
         let (found, limit) = (data.len() as u64, self.max_inline_data());
         if found > limit { Err(SnapshotRefusal::TooLarge { limit, found }) } else { Ok(()) }

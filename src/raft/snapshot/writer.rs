@@ -57,6 +57,11 @@ impl ChunkedWriter {
         self.data
     }
 
+    /// Bytes of the file besides the data.
+    pub(crate) const fn overhead(&self) -> u64 {
+        (crate::wire::RaftSnapshot::LEN_MIN + self.head.peer_state.len()) as u64
+    }
+
     /// Bytes submitted to the disk that are not durable yet.
     pub(crate) fn in_flight(&self) -> u64 {
         self.writing.back().map_or(0, |(_, data)| data - self.durable)

@@ -7,7 +7,7 @@
 //!
 //! Nothing is on disk until the entire range has arrived, so nothing can be acknowledged. The range
 //! is therefore requested in pieces small enough for the server to send without an ack. The replica
-//! learns that size when the server stalls in the middle of a piece.
+//! learns that size when the server falls idle in the middle of a piece.
 //!
 //! The server may be ahead and have removed some of the messages, or be in add-only mode and have
 //! extra ones. So this replica stays in add-only mode until it has applied as much (see
@@ -31,6 +31,7 @@ use crate::event::{LostMessages, StoreMark};
 use crate::ids::{Index, PeerId, Sequence, Term};
 use crate::internal::context::Context;
 use crate::internal::resend::Part;
+use crate::limits::Limits;
 use crate::stream::catchup::response::{Arrival, Break, Obstacle, Response, Route};
 use crate::stream::index::message_size;
 use crate::stream::space::NoSpace;
@@ -69,6 +70,8 @@ pub(super) struct Repair {
     /// The number of sequences per request, and the range of the current request.
     piece: u64,
     requested: (Sequence, Sequence),
+    /// The length of `block` at the current request.
+    block_before: usize,
     /// The digest of the messages received for the current request.
     digest: RangeDigest,
     /// The received messages, and the next expected sequence.
@@ -156,6 +159,14 @@ enum RepairError {
     Differs,
 }
 
+/// Whether a member seems to be down, while another responds. A nats-server sends no pulses.
+fn is_dispensable(turn: &Turn<'_, '_>, peer: PeerId) -> bool {
+    let fitness = &turn.context.common.fitness;
+    turn.peers.are_jetwake_nodes
+        && !fitness.is_alive(peer)
+        && turn.peers.others.iter().any(|other| fitness.is_alive(*other))
+}
+
 impl Repair {
     /// Creates the repair of the lost messages from `from` on.
     pub(super) fn new(
@@ -174,6 +185,7 @@ impl Repair {
         Self {
             piece: supplier.map_or(u64::MAX, |it| it.piece),
             requested: range,
+            block_before: 0,
             digest: RangeDigest::default(),
             next: range.0,
             bytes: 0,
@@ -343,12 +355,23 @@ impl Repair {
         let last = self.next.plus(self.piece.saturating_sub(1)).plus(gap / 8);
         self.requested = (self.next, last.min(self.range.1));
         self.digest = RangeDigest::default();
+        self.block_before = self.block.len();
         self.requested
     }
 
     /// The number of sequences received of the current piece.
     const fn received(&self) -> u64 {
         self.next.since(self.requested.0)
+    }
+
+    /// Whether so much of the current piece has arrived that an idle server waits for an ack, and not for its disk.
+    fn fills_window(&self, limits: &Limits) -> bool {
+        let bytes = self.block.len().saturating_sub(self.block_before) as u64;
+        let messages =
+            self.places.len() - self.places.partition_point(|it| it.sequence < self.requested.0);
+        self.next <= self.requested.1
+            && (bytes * 2 > limits.stream_catchup_bytes.get()
+                || messages as u64 * 2 > limits.stream_catchup_messages)
     }
 
     fn stop_listening(&mut self, context: &mut Context<'_>) {
@@ -363,7 +386,10 @@ impl Repair {
         let (context, Peers { me, leader, others, .. }) = (&*turn.context, turn.peers);
         // The local log may end before the leader's addition.
         let stranger = leader.filter(|it| it != me && !others.contains(it));
-        let others: Vec<_> = others.iter().copied().chain(stranger).collect();
+        let is_worth_asking =
+            |peer: &PeerId| Some(*peer) == *leader || !is_dispensable(turn, *peer);
+        let others: Vec<_> =
+            others.iter().copied().chain(stranger).filter(is_worth_asking).collect();
         let supplier = supplier.filter(|_| self.turns == 0);
         let Some(server) = self.server(leader.or(supplier.map(|it| it.peer)), &others) else {
             self.step = Step::Backoff { until: context.now + context.timers.catchup_retry };
@@ -467,6 +493,9 @@ impl Repair {
                 let Step::Receiving { response, .. } = &mut self.step else { return None };
                 part = response.pop(turn)?;
             },
+            Arrival::Idle if self.fills_window(turn.context.limits) => {
+                self.timed_out(turn, server, false)
+            }
             Arrival::Held | Arrival::Idle | Arrival::Ignored => None,
         }
     }
@@ -513,6 +542,15 @@ impl Repair {
                 if turn.context.now >= until || cause.is_some() {
                     let (server, has_gap) = (response.server, response.gap().is_some());
                     return self.timed_out(turn, server, has_gap);
+                }
+                let server = response.server;
+                if self.donors.is_empty()
+                    && Some(server) != turn.peers.leader
+                    && is_dispensable(turn, server)
+                {
+                    self.discard_received();
+                    self.request(turn, None);
+                    return None;
                 }
                 response.handle_deadline(turn);
             }

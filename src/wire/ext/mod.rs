@@ -4,6 +4,7 @@ pub(super) mod catchup_state;
 pub(super) mod comparison;
 pub(super) mod configure_stream;
 pub mod control;
+pub(super) mod elections;
 mod envelope;
 pub(super) mod message_ids;
 pub(super) mod range_digest;

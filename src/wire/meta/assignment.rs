@@ -20,6 +20,7 @@ use serde_json::value::RawValue;
 use super::api_level::{self, Unsupported};
 use super::client_info::ClientInfo;
 use super::raft_group::{RaftGroup, group_or_null};
+use crate::ids::PeerId;
 use crate::limits::Limits;
 use crate::wire::api::consumer_config::ConsumerConfig;
 use crate::wire::api::stream_config::StreamConfig;
@@ -194,6 +195,14 @@ impl StreamAssignment {
     /// Whether both assign the same group, and this one has the later configuration.
     pub(crate) fn has_later_update_than(&self, other: &Self) -> bool {
         self.group.name == other.group.name && self.group.updates > other.group.updates
+    }
+
+    /// The server that this report adds in front of the peers of `other`, because it has a replica too.
+    pub(crate) fn forgotten_peer_of(&self, other: &Self) -> Option<PeerId> {
+        let (own, other) = (&self.group, &other.group);
+        let (first, rest) = own.peers.split_first()?;
+        let is_same = (&own.name, own.resizes, rest) == (&other.name, other.resizes, &other.peers);
+        (is_same && !other.may_be_on(*first)).then_some(*first)
     }
 
     /// Decodes an assignment, update, removal or completed resize, including its op byte. Use

@@ -168,10 +168,16 @@ fn measure_entries(bytes: &[u8], count: u16) -> Option<(usize, bool)> {
 /// Whether a valid record has an entry for the state machine.
 #[inline]
 pub(crate) fn has_normal_entry(record: &[u8]) -> bool {
-    let Some((head, mut rest)) = record.split_first_chunk::<HEAD>() else { return false };
+    entry_of_kind(record, EntryKind::Normal).is_some()
+}
+
+/// The data of a valid record's first entry of this kind.
+#[inline]
+pub(crate) fn entry_of_kind(record: &[u8], wanted: EntryKind) -> Option<&[u8]> {
+    let (head, mut rest) = record.split_first_chunk::<HEAD>()?;
     let count = u16::from_le_bytes([head[HEAD - 2], head[HEAD - 1]]);
     let mut entries = core::iter::from_fn(|| next_view(&mut rest)).take(count.into());
-    entries.any(|(kind, _)| kind == EntryKind::Normal)
+    entries.find(|(kind, _)| *kind == wanted).map(|(_, data)| data)
 }
 
 /// Splits the next entry off `rest`.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use crate::ids::PeerId;
 use crate::limits::Limits;
+use crate::wire::Elections;
 use crate::wire::codec::buffer::{Buffer, encoded};
 use crate::wire::codec::reader::Reader;
 use crate::wire::error::{Fault, WireError};
@@ -66,12 +67,14 @@ pub struct PeerState {
 impl PeerState {
     /// Decodes a peer state. Allocates eight bytes per peer, for at most `limits.members` peers.
     ///
-    /// An omitted domain decodes as undetermined, and is included when the state is re-encoded.
+    /// An omitted domain decodes as undetermined, and is included when the state is re-encoded. The
+    /// list of elections that encloses it in jetwake's snapshots is left out.
     ///
     /// # Errors
     /// [`WireError`] if the length does not match the count, there are too many peers, a peer id is
     /// zero or duplicated (nats-server counts a duplicate twice), or there are trailing bytes.
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
+        let bytes = &bytes.slice_ref(Elections::split(bytes).0);
         let mut reader = Reader::new(FORMAT, bytes);
         let cluster_size = reader.u32("cluster size")?;
         let count = u64::from(reader.u32("count")?);

@@ -12,6 +12,7 @@ use bytes::{Bytes, BytesMut};
 use super::snapshot::{FORMAT, HASH, RaftSnapshot, key};
 use crate::ids::{GroupName, Index, Term};
 use crate::limits::Limits;
+use crate::wire::Elections;
 use crate::wire::codec::reader::Reader;
 use crate::wire::error::{Fault, WireError};
 use highway::{HighwayHash, HighwayHasher};
@@ -112,7 +113,7 @@ impl SnapshotReader {
         Ok(Self {
             length,
             read: 0,
-            max_peer_state_len: 10 + 8 * limits.members as u64,
+            max_peer_state_len: (10 + 8 * limits.members + Elections::MAX_BYTES) as u64,
             head_bytes: BytesMut::new(),
             head: None,
             hash: Some(SnapshotHash::new(group)),
@@ -342,7 +343,7 @@ mod tests {
 
     #[test]
     fn a_peer_state_that_was_refused_is_not_taken_from_later_parts() {
-        let (_, file) = file(11 + 8 * Limits::default().members, 60);
+        let (_, file) = file(11 + 8 * Limits::default().members + Elections::MAX_BYTES, 60);
         let mut reader = start(&file);
         let error = reader.push(&file.slice(..FIXED)).unwrap_err();
         assert_eq!(reader.push(&file.slice(FIXED..)), Err(error.clone()));

@@ -312,3 +312,85 @@ fn the_api_refuses_a_rescue_that_is_malformed_or_not_needed() {
         }
     }
 }
+
+#[test]
+fn a_rescue_counts_a_replica_that_the_rescued_meta_group_does_not_assign() {
+    for confirms_meta_first in [false, true] {
+        let mut servers = cluster(3, 1, "file");
+        let first = servers.hosts("S")[0];
+        let [added, survivor] = servers.others(first)[..] else { panic!("three servers") };
+        servers.stop(survivor);
+        servers.wait(Duration::from_secs(20));
+        servers.js_configure("UPDATE", &json!({ "name": "S", "num_replicas": 2 }));
+        servers.wait_for("the second replica", |it| it.members_of_stream("S") == Some(2));
+        assert_eq!(publish(&mut servers), 11);
+        servers.wait(Duration::from_secs(3));
+        servers.stop_each([first, added]);
+        servers.lose_disk(first);
+        servers.start(survivor);
+        rescue(&mut servers, survivor, true, None);
+        servers.start(added);
+        if confirms_meta_first {
+            confirm_all(&mut servers, survivor);
+        }
+        servers.start(first);
+        for _ in 0..3 {
+            let list = rescue(&mut servers, survivor, true, None);
+            let mut entries = list["groups"].as_array().into_iter().flatten();
+            let entry = entries.find(|entry| entry["name"] == "S");
+            assert!(entry.is_none_or(|entry| entry["survivor"] == server_name(added)), "{list}");
+        }
+        await_replicas(&mut servers, 1, 11);
+        assert_eq!(servers.hosts("S"), [first]);
+    }
+}
+
+#[test]
+fn a_replica_without_its_snapshot_stores_its_logged_messages_before_it_drops_the_log() {
+    let mut servers = cluster(3, 3, "file");
+    let leader = servers.await_stream_leader("S").0;
+    let [damaged, lagging] = servers.others(leader)[..] else { panic!("three servers") };
+    servers.stop(lagging);
+    // The leader's response to a request for a catchup.
+    servers.loses_subject = Some("$NRG.CR.");
+    corrupt_snapshot(&mut servers, damaged);
+    servers.wait(Duration::from_secs(5));
+    servers.stop(leader);
+    servers.loses_subject = None;
+    servers.start(lagging);
+    rescue(&mut servers, damaged, true, None);
+    publish(&mut servers);
+    ok(servers.js("STREAM.MSG.GET.S", r#"{"seq":11}"#));
+}
+
+#[test]
+fn an_interest_stream_keeps_nothing_for_a_forked_meta_replica_that_has_lost_no_write() {
+    let mut servers = cluster(3, 3, "file");
+    servers.js_configure(
+        "UPDATE",
+        &json!({ "name": "S", "num_replicas": 3, "retention": "interest" }),
+    );
+    let snapshots = [(); 2].map(|()| {
+        publish(&mut servers);
+        servers.wait(Duration::from_secs(3));
+        servers.disk(2).clone()
+    });
+    publish(&mut servers);
+    for snapshot in snapshots {
+        servers.stop(2);
+        servers.servers[2].disk = snapshot;
+        servers.start(2);
+        servers.wait(Duration::from_secs(30));
+    }
+    let leader = servers.await_stream_leader("S");
+    if leader.0 != 2 {
+        servers.call(leader, Request::StepDown { to: Some(servers.peer(2)) });
+    }
+    servers.wait_for("the restored server leads", |it| it.stream_leader("S") == Some(2));
+    for _ in 0..13 {
+        let delivery =
+            servers.request("$JS.API.CONSUMER.MSG.NEXT.S.C", "", "").expect("a delivery");
+        servers.request(str::from_utf8(&delivery.reply).unwrap(), "", "");
+    }
+    await_replicas(&mut servers, 3, 0);
+}

@@ -284,3 +284,26 @@ fn a_rescued_replica_meets_its_stream_although_that_has_removed_its_server() {
     servers.operate("single history", has_left).unwrap();
     assert_eq!(servers.messages(host).unwrap().len(), 5);
 }
+
+#[test]
+fn a_history_that_takes_writes_stops_a_rescued_copy_although_it_has_just_paused() {
+    let mut servers = prepare(Shape::Configured, &[Intact; 3]);
+    let live = servers.acked.clone();
+    servers.start(0);
+    servers.serve().unwrap();
+    servers.stop(0);
+    servers.acked = live;
+    (1..3).for_each(|at| servers.start(at));
+    servers.serve().unwrap();
+    assert!(servers.publish());
+    let paused = [1, 2].map(|at| servers.servers[at].node.take());
+    servers.wait(SECOND * 2 + SECOND / 10);
+    (1..).zip(paused).for_each(|(at, node)| servers.servers[at].node = node);
+    // They meet the copy before they hear each other again.
+    servers.cut = Some([1, 2]);
+    servers.start(0);
+    servers.wait(SECOND / 2);
+    servers.cut = None;
+    servers.wait(SECOND * 60);
+    assert!(servers.has_conflict(0) && servers.publish(), "{:?}", servers.healths());
+}

@@ -211,3 +211,67 @@ fn a_work_queue_removes_a_message_again_if_its_log_has_lost_the_removal() {
     servers.tick();
     assert_eq!(stored(&servers), [2]);
 }
+
+#[test]
+fn a_leader_with_a_corrupt_record_refills_its_only_follower_although_it_cannot_commit() {
+    let mut servers = Servers::of_shape(Shape::Plain, 2);
+    servers.servers.iter_mut().for_each(|it| it.config.limits.log_cache = ByteCount::new(1));
+    (0..2).for_each(|at| servers.start(at));
+    (0..3).for_each(|_| servers.serve().unwrap());
+    servers.faulty = (0..2).find(|at| servers.leads(*at, GroupId(0))).unwrap();
+    let emptied = 1 - servers.faulty;
+    servers.stop(emptied);
+    assert!(!servers.publish());
+    servers.fault = Some(corrupt_third_record);
+    servers.exchange(emptied, MemoryDisk::new());
+    servers.wait(SECOND * 60);
+    assert!(servers.publish() && !servers.has_rescued, "{:?}", servers.healths());
+    servers.converge().and_then(|()| servers.keeps(&servers.acked)).unwrap();
+}
+
+#[test]
+fn a_leader_that_cannot_read_an_uncommitted_record_for_its_only_follower_reports_that_it_is_stuck()
+{
+    let mut servers = Servers::of_shape(Shape::Plain, 2);
+    servers.servers.iter_mut().for_each(|it| it.config.limits.log_cache = ByteCount::new(1));
+    (0..2).for_each(|at| servers.start(at));
+    servers.serve().unwrap();
+    servers.faulty = (0..2).find(|at| servers.leads(*at, GroupId(0))).unwrap();
+    let lagging = 1 - servers.faulty;
+    servers.stop(lagging);
+    assert!(!servers.publish() && !servers.publish());
+    servers.fault = Some(corrupt_third_record);
+    servers.start(lagging);
+    servers.wait(SECOND * 180);
+    let health = servers.node(servers.faulty).health(GroupId(0), servers.now).unwrap().to_string();
+    assert!(health.contains("`jetwake rescue`"), "{health}");
+    servers.serve().unwrap();
+    assert_eq!(servers.messages(lagging).unwrap().len(), 2);
+}
+
+/// Finds the first twelve messages unreadable.
+fn lose_twelve_messages(event: Event) -> Event {
+    let Event::MessagesLost { load, lost } = corrupt_first_message(event.clone()) else {
+        return event;
+    };
+    Event::MessagesLost {
+        load,
+        lost: LostMessages { last: Sequence::new(12), count: Some(12), ..lost },
+    }
+}
+
+#[test]
+fn a_repair_waits_neither_for_a_peer_that_is_down_nor_for_a_full_window() {
+    for running in [1, 2] {
+        let mut servers = Servers::of_shape(Shape::Configured, 3);
+        servers.servers.iter_mut().for_each(|it| it.config.limits.stream_catchup_messages = 4);
+        (0..3).for_each(|at| servers.start(at));
+        (0..12).for_each(|_| servers.serve().unwrap());
+        (0..3).for_each(|at| servers.stop(at));
+        servers.fault = Some(lose_twelve_messages);
+        [running, 0].into_iter().for_each(|at| servers.start(at));
+        servers.wait(SECOND * 2);
+        assert!(servers.fault.is_none(), "with {running}: {:?}", servers.healths());
+        servers.serve().and_then(|()| servers.keeps(&servers.acked)).unwrap();
+    }
+}

@@ -153,3 +153,119 @@ fn a_group_that_a_marked_disk_lacks_does_not_vote_as_a_new_member() {
     (1..3).for_each(|at| servers.start(at));
     servers.recovers(4);
 }
+
+impl Servers {
+    /// Has each running server compact the logs of all its groups.
+    fn compact_all(&mut self) {
+        for at in self.running() {
+            for group in self.node(at).groups().collect::<Vec<_>>() {
+                self.ask(at, group, Request::Snapshot);
+            }
+        }
+        self.wait(SECOND * 3);
+    }
+
+    /// Restarts these servers, and has them acknowledge a message in a new term.
+    fn elect_again(&mut self, servers: std::ops::Range<usize>) {
+        servers.clone().for_each(|at| self.stop(at));
+        servers.for_each(|at| self.start(at));
+        self.serve().unwrap();
+    }
+
+    /// Stops all servers, and returns their disks.
+    fn stop_all(&mut self) -> Vec<MemoryDisk> {
+        self.running().into_iter().for_each(|at| self.stop(at));
+        self.snapshots()
+    }
+}
+
+#[test]
+fn a_server_that_was_down_does_not_outrank_newer_snapshots_of_its_history() {
+    for shape in [Shape::Configured, Shape::Assigned, Shape::Plain] {
+        for compacts in [false, true] {
+            println!("{shape:?}, compacts: {compacts}");
+            let mut servers = Servers::of_shape(shape, 3);
+            (0..3).for_each(|at| servers.start(at));
+            servers.serve().unwrap();
+            for _ in 0..3 {
+                if compacts {
+                    servers.compact_all();
+                }
+                servers.stop(2);
+                servers.elect_again(0..2);
+            }
+            let snapshots = servers.stop_all();
+            (0..2).for_each(|at| servers.start_declared(at, snapshots[at].clone()));
+            servers.start(2);
+            servers.recovers(4);
+        }
+    }
+}
+
+#[test]
+fn a_replica_that_has_installed_a_snapshot_proves_the_history_before_it() {
+    let (mut servers, snapshots) = with_snapshots(Shape::Configured, 3);
+    (0..2).for_each(|at| servers.start(at));
+    servers.serve().unwrap();
+    servers.compact_all();
+    servers.start(2);
+    servers.converge().unwrap();
+    let newest = servers.stop_all().remove(2);
+    (0..2).for_each(|at| servers.start_declared(at, snapshots[at][at].clone()));
+    servers.start_declared(2, newest);
+    servers.recovers(5);
+}
+
+/// Runs two histories from the same disks, each with this many elections and one message after each. Returns
+/// the stopped servers, and the disks of the abandoned history. No generation shows the difference.
+fn with_abandoned_history(abandoned: usize, current: usize) -> (Servers, Vec<MemoryDisk>) {
+    let (mut servers, mut snapshots) = with_snapshots(Shape::Configured, 3);
+    let first = snapshots.remove(3);
+    let mut run = |elections| {
+        servers.acked.truncate(4);
+        (0..3).for_each(|at| servers.servers[at].disk = first[at].clone());
+        (0..elections).for_each(|_| servers.elect_again(0..3));
+        servers.compact_all();
+        servers.stop_all();
+        for server in &mut servers.servers {
+            server.disk.perform(Command::StoreGenerations(Bytes::new()));
+        }
+        servers.snapshots()
+    };
+    let disks = run(abandoned);
+    run(current);
+    (servers, disks)
+}
+
+#[track_caller]
+fn assert_waits(servers: &mut Servers) {
+    servers.wait(SECOND * 120);
+    let health = servers.node(0).health(GroupId(0), servers.now).unwrap().to_string();
+    assert!(
+        health.contains("different histories") && health.contains("`jetwake rescue`"),
+        "{health}"
+    );
+    assert!(!servers.has_rescued && servers.copies.is_empty());
+    let entry = servers.list()["groups"][0].take();
+    assert!(entry["may_lose"].as_str().unwrap().contains("only the history on"), "{entry}");
+}
+
+#[test]
+fn an_abandoned_history_with_higher_terms_waits_and_then_yields_to_an_intact_replica() {
+    let (mut servers, abandoned) = with_abandoned_history(4, 1);
+    (0..2).for_each(|at| servers.start_declared(at, abandoned[at].clone()));
+    servers.start(2);
+    assert_waits(&mut servers);
+    servers.converge().and_then(|()| servers.keeps(&servers.acked)).unwrap();
+}
+
+#[test]
+fn snapshots_of_two_histories_wait_although_their_terms_and_indexes_fit() {
+    for elections in [1, 2] {
+        let (mut servers, abandoned) = with_abandoned_history(elections, 1);
+        let current = servers.snapshots();
+        servers.start_declared(0, abandoned[0].clone());
+        (1..3).for_each(|at| servers.start_declared(at, current[at].clone()));
+        assert_waits(&mut servers);
+    }
+}

@@ -148,3 +148,17 @@ fn a_leader_reads_its_large_snapshot_for_a_follower() {
     assert!(sent.len() > 2, "and the records behind it");
     assert_eq!(node.news(), Vec::<CheckpointUpdate>::new());
 }
+
+/// No peer has shown its release, and a leader leaves the list out for one that cannot read it.
+#[test]
+fn a_small_checkpoint_lists_its_elections_although_the_other_members_are_silent() {
+    let mut node = crate::common::member();
+    node.elect(&["n2"]);
+    node.propose("a");
+    node.acknowledge("n2", node.status().term.get(), 2);
+    let id = crate::large_snapshots::begin(&mut node);
+    node.checkpoint(CheckpointStep::Write { id, part: Bytes::from("state") });
+    node.checkpoint(CheckpointStep::Finish(id));
+    let file = &node.disk.durable_log().snapshot().expect("a snapshot").file;
+    assert_eq!(file[20..25], [0xFF, 0xFF, 0xFF, 0xFF, 1]);
+}

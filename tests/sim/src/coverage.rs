@@ -158,6 +158,8 @@ pub const STATES: &[&str] = &[
     "snapshots left unchecked",
     "snapshots of the meta group installed",
     "snapshots of the meta group taken",
+    "stale servers beside declared ones",
+    "starts without a volume",
     "snapshots taken",
     "store writes lost",
     "streams changed",

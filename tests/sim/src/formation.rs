@@ -59,6 +59,8 @@ struct World {
     now: Time,
     dice: Dice,
     shape: Shape,
+    /// Whether servers that change their addresses take each other's.
+    swaps: bool,
     servers: Vec<Server>,
     agenda: Agenda<Delivery>,
     leaders: BTreeMap<Term, usize>,
@@ -117,6 +119,7 @@ impl World {
             now: EPOCH,
             dice,
             shape,
+            swaps: seed % 2 == 1,
             servers,
             agenda,
             leaders,
@@ -169,6 +172,9 @@ impl World {
 
     fn play(&mut self) -> Result<(), String> {
         let all = 0..self.servers.len();
+        if self.shape == Shape::Others && self.swaps {
+            self.shape = Shape::Addresses;
+        }
         if self.shape == Shape::Grown {
             self.run_alone(0);
         }
@@ -233,6 +239,10 @@ impl World {
                 server.process = None;
                 "crash"
             }
+            (1, _) if self.swaps => {
+                self.swap_addresses([at, (at + 1) % self.servers.len()]);
+                "swapped addresses"
+            }
             (1, _) => {
                 (server.process, server.address) =
                     (None, format!("address{at}-{}", self.dice.bits()));
@@ -277,6 +287,13 @@ impl World {
         let mut checkup = Checkup::default();
         self.servers[at].process.iter().for_each(|it| it.formation.examine(&mut checkup));
         checkup.findings()
+    }
+
+    /// Stops two servers, and gives each the other's address.
+    fn swap_addresses(&mut self, pair: [usize; 2]) {
+        let [one, other] = self.servers.get_disjoint_mut(pair).expect("two servers");
+        (one.process, other.process) = (None, None);
+        std::mem::swap(&mut one.address, &mut other.address);
     }
 
     fn empty(&mut self, at: usize) {
@@ -406,9 +423,7 @@ mod tests {
             world.heal().unwrap();
             for round in 0..4 {
                 let pair = [round, round + 1].map(|at| at % world.servers.len());
-                let [one, other] = world.servers.get_disjoint_mut(pair).unwrap();
-                (one.process, other.process) = (None, None);
-                std::mem::swap(&mut one.address, &mut other.address);
+                world.swap_addresses(pair);
                 world.heal().unwrap_or_else(|why| panic!("seed {seed}, swap {round}: {why}"));
                 for server in &world.servers {
                     let reached = &server.process.as_ref().unwrap().formation.card().servers;
@@ -424,6 +439,6 @@ mod tests {
     fn every_configuration_forms_one_cluster() {
         let faults = (0..40).flat_map(|seed| run(seed).unwrap());
         let faults = BTreeSet::from_iter(faults);
-        assert_eq!(faults.len(), 7, "{faults:?}");
+        assert_eq!(faults.len(), 8, "{faults:?}");
     }
 }

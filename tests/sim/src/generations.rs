@@ -54,8 +54,10 @@ impl Generations {
             other.own.runs.iter().any(|it| it.id == last.id && it.generation >= last.generation);
         let shares_run = history.runs.iter().any(|it| it.id == first.id);
         let has_outgrown = !shares_run && first.generation > last.generation;
-        history.disk > other.own.disk
-            || history.disk == other.own.disk && !has_last && !has_outgrown
+        let is_later = history.disk > other.own.disk
+            || history.disk == other.own.disk && !has_last && !has_outgrown;
+        // A server has promised nothing before its first generation.
+        is_later && last.generation > 0
     }
 
     /// A number that rises when the server learns of its rollback.

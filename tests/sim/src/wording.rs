@@ -320,8 +320,10 @@ fn record_of(entry: &AppendEntry) -> String {
 }
 
 fn entries(record: &AppendEntry) -> String {
-    let count = record.entries.len();
-    let told: Vec<_> = record.entries.iter().take(ENTRIES).map(|entry| one_entry(&entry)).collect();
+    // The id of a term says nothing to a reader.
+    let all = || record.entries.iter().filter(|entry| entry.kind != EntryKind::Unknown(0xC1));
+    let count = all().count();
+    let told: Vec<_> = all().take(ENTRIES).map(|entry| one_entry(&entry)).collect();
     let mut words = told.join(", ");
     if count > ENTRIES {
         // Writing to a string cannot fail.

@@ -61,6 +61,9 @@ const WITH_UNRELIABLE_CATCHUP: PerMillion = 300_000;
 /// Separates the random numbers of restores. Of the runs that allow them, this share has them.
 const RESTORES: u64 = u64::from_be_bytes(*b"restores");
 const WITH_RESTORES: PerMillion = 400_000;
+/// The same for the exchanges of volumes at the end of a run with restores.
+const VOLUMES: u64 = u64::from_be_bytes(*b"\0volumes");
+const WITH_STALE_SERVER: PerMillion = 500_000;
 /// Separates the choice of runs that remove and add servers, and their share.
 const SERVERS: u64 = u64::from_be_bytes(*b"\0servers");
 const WITH_SERVER_CHANGES: PerMillion = 300_000;
@@ -396,7 +399,7 @@ fn play(
         }
     }
     if cluster.advance(Time::ZERO + options.time) {
-        let mut dice = Dice::new(seed ^ OUTAGE);
+        let (mut dice, mut of_volumes) = (Dice::new(seed ^ OUTAGE), Dice::new(seed ^ VOLUMES));
         // A rescue could continue from a falsified replica.
         if options.faults.contains(&Fault::CrashAll)
             && !plan.falsifies()
@@ -408,6 +411,8 @@ fn play(
                 && dice.chance(WITH_MISTAKEN_RESCUE)
             {
                 cluster.play_mistaken_rescue(&mut dice);
+            } else if of_volumes.chance(WITH_STALE_SERVER) {
+                cluster.play_stale_server(&mut of_volumes);
             }
         }
         cluster.settle();
@@ -417,6 +422,8 @@ fn play(
         }
         cluster.disturb_sleeping_groups();
         cluster.check_succession();
+        cluster.play_missing_volumes(&mut of_volumes);
+        cluster.follow_remedies();
         cluster.check_handover();
     }
 }

@@ -2,7 +2,7 @@
 
 use async_nats::jetstream;
 
-use super::{start_all, start_with};
+use super::{start_all, start_with, start_with_flags};
 use crate::Servers;
 use crate::support::{Run, ensure, eventually, jetwake};
 
@@ -64,11 +64,14 @@ async fn all_servers_are_members_again_once_an_operator_has_given_up_a_rescue() 
     rescue(&servers, 0, "jetwake rescue").await;
     create_stream(&servers, 0, "RESCUED").await;
     servers.kill(0);
+    // A history yields if it has no leader when the two meet, so a busy machine must cause no election.
+    let timers = ["heartbeat=1s", "election_min=4s", "election_max=6s", "lost_quorum=10s"];
+    let flags = timers.map(|timer| ["--timer", timer]);
     for index in [1, 2] {
-        start_with(&mut servers, index, "").await;
+        start_with_flags(&mut servers, index, "", flags.as_flattened()).await;
     }
     create_stream(&servers, 1, "SERVING").await;
-    start_with(&mut servers, 0, "").await;
+    start_with_flags(&mut servers, 0, "", flags.as_flattened()).await;
     rescue(&servers, 0, "conflict").await;
     for index in 0..3 {
         await_health(&servers, index, 200, "ok").await;

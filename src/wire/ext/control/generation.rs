@@ -34,7 +34,8 @@ pub(crate) struct History {
 pub(crate) struct Run {
     /// The time of the start in nanoseconds, with random bits below a millisecond.
     pub(crate) id: u64,
-    /// The last value of a counter that rises with the disk's writes, across all runs.
+    /// The last value of a counter that rises with the disk's writes, across all runs. It is zero until
+    /// the server may first vote or acknowledge.
     pub(crate) generation: u64,
     pub(crate) origin: Origin,
 }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Index, PeerId, Term};
 use crate::internal::binary::{DecodeError, EncodeError};
+use crate::wire::Elections;
 
 /// A message on the channel for recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,12 +53,16 @@ impl Step {
 }
 
 impl RecoveryMessage {
-    /// Encodes the message. The state of a replica is followed by its [`Provenance`].
+    /// Encodes the message. The state of a replica is followed by its [`Provenance`] and any elections.
     pub(super) fn encode(&self, sender: PeerId) -> Result<Vec<u8>, EncodeError> {
         let bytes = postcard::to_vec(&(sender, self))?;
         match &self.0 {
             Step::State { replica, .. } if replica.condition.has_provenance() => {
-                postcard::serialize_with_flavor(&replica.provenance, bytes)
+                let bytes = postcard::serialize_with_flavor(&replica.provenance, bytes)?;
+                match replica.elections.is_empty() {
+                    true => Ok(bytes),
+                    false => postcard::serialize_with_flavor(&replica.elections, bytes),
+                }
             }
             _ => Ok(bytes),
         }
@@ -68,7 +73,11 @@ impl RecoveryMessage {
         if let Step::State { replica, .. } = &mut message.0
             && replica.condition.has_provenance()
         {
-            replica.provenance = postcard::from_bytes(rest)?;
+            let (provenance, rest) = postcard::take_from_bytes(rest)?;
+            replica.provenance = provenance;
+            if !rest.is_empty() {
+                replica.elections = postcard::from_bytes(rest)?;
+            }
         }
         Ok((sender, message))
     }
@@ -151,6 +160,9 @@ pub(crate) struct Replica {
     /// It follows the other fields, unless the server has no replica to describe.
     #[serde(skip)]
     pub(crate) provenance: Provenance,
+    /// Those of its readable log. They follow the provenance.
+    #[serde(skip)]
+    pub(crate) elections: Elections,
 }
 
 /// The term and index of a record. Within one history, the greater is the newer.

@@ -81,7 +81,8 @@ pub(crate) struct Revision(pub(crate) u8);
 impl Revision {
     /// That of release 0.4.0. A node refuses a peer with a lower one.
     pub(crate) const OLDEST: Self = Self(6);
-    pub(crate) const CURRENT: Self = Self(6);
+    /// A snapshot lists its elections, and a link gives its consumer the name that nats-server does.
+    pub(crate) const CURRENT: Self = Self(7);
 }
 
 impl Vitals {

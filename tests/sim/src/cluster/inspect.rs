@@ -155,7 +155,13 @@ impl Cluster {
                     let (applied, first, last) = (mark.applied, mark.first, mark.last);
                     format!(", store {first}..={last} with {messages} messages, applied {applied}")
                 });
-                lines.push(format!("  {machine} {group}: {stand}{store}"));
+                let process = &self.processes[machine.0];
+                let health = process
+                    .node
+                    .as_ref()
+                    .and_then(|it| it.health(group, process.clock.shows(self.now)));
+                let health = health.map_or(String::new(), |health| format!("; {health}"));
+                lines.push(format!("  {machine} {group}: {stand}{store}{health}"));
             }
         }
         let unfinished: Vec<_> = self.clients.iter().map(|client| client.unfinished()).collect();

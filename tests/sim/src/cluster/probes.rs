@@ -1,8 +1,9 @@
 //! Checks what a server tells operators and clients by itself: its health, its lists and its refusals.
 //!
-//! Invariant: these checks give no node an event.
+//! Invariant: these checks give no node an event, except for the commands that a health check names.
 
 use jetwake::event::Request;
+use jetwake::ids::GroupId;
 use jetwake::internals::health::Checkup;
 use jetwake::internals::requests::route;
 use jetwake::status::Unfit;
@@ -10,11 +11,13 @@ use jetwake::wire::ClientInfo;
 use serde_json::{Value, json};
 
 use super::{Cluster, addresses};
+use crate::Change;
 use crate::network::Machine;
 use crate::numbers::Member;
 
 pub(super) const NAMES: &str = "a name leads to its group";
 const HEALTH: &str = "health checks tell the truth";
+const REMEDY: &str = "a server is healthy, or names the command that makes it so";
 
 impl Cluster {
     fn checkup(&self, machine: Machine) -> Option<(&Member, Checkup)> {
@@ -38,15 +41,19 @@ impl Cluster {
         }
     }
 
-    fn check_ready(&self, at: Machine, member: &Member, checkup: &Checkup) -> Result<(), String> {
-        let is_on_probation = match member.node.unfit() {
+    /// Whether a server counts as unfit although the cause has ended.
+    fn is_on_probation(&self, member: &Member) -> bool {
+        match member.node.unfit() {
             // These verdicts outlast their cause: that on an idle disk by minutes.
             Some(Unfit::SlowDisk | Unfit::HungDisk) => true,
             // An engine takes a moment to notice free space.
             Some(Unfit::FullDisk) => member.is_disk_full && self.has_engines(),
             _ => false,
-        };
-        if let Some(why) = checkup.unready.as_ref().filter(|_| !is_on_probation) {
+        }
+    }
+
+    fn check_ready(&self, at: Machine, member: &Member, checkup: &Checkup) -> Result<(), String> {
+        if let Some(why) = checkup.unready.as_ref().filter(|_| !self.is_on_probation(member)) {
             return Err(format!("{at} has settled, and is not ready: {why}"));
         }
         for group in self.groups().filter(|group| self.members_of(*group).contains(&at)) {
@@ -56,6 +63,51 @@ impl Cluster {
             }
         }
         Ok(())
+    }
+
+    /// Runs the command that each finding of a settled cluster names, and checks that no finding stays.
+    pub(crate) fn follow_remedies(&mut self) {
+        let until = self.now + self.patience();
+        // Without a census, a member cannot learn that it was removed while it was down.
+        while self.violations.is_empty()
+            && self.recovers_groups()
+            && let Some(finding) = self.first_finding()
+        {
+            if self.now >= until {
+                self.violate(REMEDY, finding);
+            }
+            for (machine, group) in self.named_additions() {
+                self.note(Some(machine), "additions that a health check names");
+                self.change_membership(group, Change::Add(machine));
+            }
+            self.advance(self.now + self.setup.timers.heartbeat);
+        }
+    }
+
+    /// The replicas whose health names `jetwake peer add`.
+    fn named_additions(&self) -> Vec<(Machine, GroupId)> {
+        let names_it = |at, group| {
+            let (member, checkup) = self.checkup(at)?;
+            let problem =
+                checkup.groups.into_iter().find(|it| it.id == member.own(group))?.problem?;
+            problem.contains("`jetwake peer add`").then_some((at, group))
+        };
+        let of_machine = |at| self.groups().filter_map(move |group| names_it(at, group));
+        self.machines().into_iter().flat_map(of_machine).collect()
+    }
+
+    fn first_finding(&self) -> Option<String> {
+        self.machines().into_iter().find_map(|at| {
+            let (member, checkup) = self.checkup(at)?;
+            let is_probation = |it: &String| {
+                self.is_on_probation(member)
+                    && member.node.unfit().is_some_and(|why| why.to_string() == *it)
+            };
+            Some(format!(
+                "{at} reports {}",
+                checkup.findings().into_iter().find(|it| !is_probation(it))?
+            ))
+        })
     }
 
     /// Checks that a lame duck sends its clients away, and says why.

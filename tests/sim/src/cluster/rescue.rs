@@ -46,7 +46,7 @@ pub(super) struct Operator {
     listing: Option<RequestId>,
     confirming: Vec<RequestId>,
     /// Whether it waits for the absent machines instead of rescuing more groups.
-    rests: bool,
+    pub(super) rests: bool,
     /// The groups that a former member leads, and since when.
     usurped: BTreeMap<GroupId, Time>,
 }

@@ -6,6 +6,8 @@
 //!
 //! Invariant: a restored disk has a witness, or is the newest of all. No server could notice any other.
 
+mod episodes;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use jetwake::DeclaredRestore;
@@ -115,14 +117,9 @@ impl Cluster {
         if chosen.is_empty() {
             return;
         }
-        // No connection and no message outlasts a restore.
-        self.report_links();
-        self.network.forget_old_messages();
-        let involves = |from, to| chosen.contains_key(&from) || chosen.contains_key(&to);
-        self.agenda.cancel(|due| matches!(due, Due::Arrival(it) if involves(it.from, it.to)));
+        self.forget_connections(|machine| chosen.contains_key(&machine));
         let are_all = chosen.len() == self.setup.machines;
-        let (machines, is_first) =
-            (Vec::from_iter(chosen.keys().copied()), self.restores.restored.is_empty());
+        let machines = Vec::from_iter(chosen.keys().copied());
         for (machine, snapshot) in chosen {
             if dice.chance(500_000) {
                 let original = Snapshot { is_original: true, ..self.snapshot_disk(machine) };
@@ -131,7 +128,7 @@ impl Cluster {
             self.restore_disk(machine, snapshot);
         }
         if !self.has_engines() && dice.chance(DECLARED) {
-            self.declare_restore(&machines, is_first);
+            self.declare_restore(&machines);
         }
         if are_all {
             // Nobody will know that the newest disk went back, so no snapshot of that future may return.
@@ -140,8 +137,17 @@ impl Cluster {
         }
     }
 
-    /// Declares that these stopped machines were restored, perhaps for the first time in the run.
-    pub(super) fn declare_restore(&mut self, machines: &[Machine], is_first: bool) {
+    /// No connection and no message of a machine outlasts its restore.
+    fn forget_connections(&mut self, is_restored: impl Fn(Machine) -> bool) {
+        self.report_links();
+        self.network.forget_old_messages();
+        self.agenda.cancel(
+            |due| matches!(due, Due::Arrival(it) if is_restored(it.from) || is_restored(it.to)),
+        );
+    }
+
+    /// Declares that these stopped machines were restored.
+    fn declare_restore(&mut self, machines: &[Machine]) {
         self.note(None, "restores declared");
         for &machine in machines {
             let now = self.processes[machine.0].clock.shows(self.now);
@@ -154,16 +160,7 @@ impl Cluster {
                 self.observe(machine, &Seen::Durable { group, change });
             }
         }
-        for group in (0..self.groups.len() as u32).map(GroupId) {
-            self.restores.declared.insert(group);
-            // Snapshots of one history that replace all its replicas must lose nothing that any has.
-            let is_declared =
-                |at: &Machine| machines.contains(at) || !self.disks[at.0].holds(group);
-            let has_declared = machines.iter().any(|at| self.disks[at.0].holds(group));
-            if has_declared && !(is_first && self.machines().iter().all(is_declared)) {
-                machines.iter().for_each(|at| self.note_replaced(*at, group));
-            }
-        }
+        self.restores.declared.extend((0..self.groups.len() as u32).map(GroupId));
     }
 
     /// Lets a mirror start an incarnation that has other messages at its last sequences.

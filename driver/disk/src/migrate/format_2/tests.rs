@@ -110,7 +110,7 @@ fn a_conversion_keeps_everything_and_deletes_the_old_files() {
     // Groups that are not configured at the time are converted too.
     drop(Disk::open(dir.path(), &[], drop).unwrap());
     assert_eq!(entries(dir.path()), ["format", "format.backup", "lock", "segments"]);
-    assert_eq!(fs::read(dir.path().join("format")).unwrap(), b"jetwake disk 7\n");
+    assert_eq!(fs::read(dir.path().join("format")).unwrap(), b"jetwake disk 8\n");
     let [a, b] = open(dir.path());
     assert_eq!(a.messages, (6..=100).filter(|sequence| *sequence != 55).collect::<Vec<_>>());
     assert_eq!(b.messages, [1, 2, 3]);

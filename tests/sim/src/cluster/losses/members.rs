@@ -106,7 +106,8 @@ impl Cluster {
         // After a loss in the meta group, empty replicas do not show that the data is nowhere else.
         let is_unharmed = self.harm(group) == Harm::None
             && !has_lost_meta
-            && !self.may_be_lost_plain_group(group);
+            && !self.may_be_lost_plain_group(group)
+            && !self.has_diverging_logs(group);
         if absent.is_empty() && (is_unharmed || self.is_in_memory(group)) {
             return false;
         }
@@ -166,6 +167,19 @@ impl Cluster {
                 intact().count() < needed || !intact().any(|at| has_messages(at) && can_repair(at))
             },
         )
+    }
+
+    /// Whether a restore was declared, and one log ends in a record that another has replaced. Nothing then
+    /// proves that this record was never acknowledged.
+    fn has_diverging_logs(&self, group: GroupId) -> bool {
+        let logs = || self.disks.iter().filter_map(|disk| disk.log(group));
+        let committed = |index| self.ledger.group(group)?.committed(index);
+        let is_replaced = |log: &Log| {
+            let (end, own) = (log.last(), log.digest(log.last()));
+            let mut longer = logs().filter(|other| other.last() >= end);
+            own.is_some() && longer.any(|other| other.digest(end).or_else(|| committed(end)) != own)
+        };
+        self.has_declaration(group) && logs().any(is_replaced)
     }
 
     /// Whether a new plain group is placed on one server, which cannot tell from its damaged meta log that

@@ -1,0 +1,57 @@
+//! Gives each term an id, and keeps the list of [`Elections`] through a compaction.
+//!
+//! A node of release 0.4.0 ignores the id in a record, but refuses a snapshot with a list.
+
+use super::snapshot::InlineSnapshot;
+use super::{Context, Raft, StateForm, lend};
+use crate::ids::Index;
+use crate::wire::Elections;
+
+impl Raft {
+    /// The id for a term that this member begins now; `None` if the group takes no census. It comes from
+    /// the clock, because a configured seed would draw the same number again after a restore.
+    pub(super) fn election_id(&self, context: &Context<'_>) -> Option<[u8; 8]> {
+        let id = context.wall_time().as_nanos() ^ u64::from_le_bytes(*self.me.as_bytes());
+        self.mandate.policy.takes_census.then_some(id.max(1).to_le_bytes())
+    }
+
+    /// The elections up to a record of the log.
+    pub(crate) fn elections_through(&self, index: Index) -> Elections {
+        let mut elections = self.compacted_elections();
+        elections.extend(self.log.elections().take_while(|election| election.first <= index));
+        elections
+    }
+
+    fn compacted_elections(&self) -> Elections {
+        self.snapshots.newest().map(|it| Elections::split(&it.peer_state).1).unwrap_or_default()
+    }
+
+    /// The elections for a snapshot in chunks. It is sent as it is on the disk, so each member must be able to read it.
+    pub(super) fn elections_for_chunks(&self, context: &Context<'_>, index: Index) -> Elections {
+        let is_readable = self.others().iter().all(|peer| {
+            let is_upgraded = context.common.fitness.is_upgraded(*peer);
+            is_upgraded.unwrap_or_else(|| !self.compacted_elections().is_empty())
+        });
+        if is_readable { self.elections_through(index) } else { Elections::default() }
+    }
+
+    /// Lists the elections in a snapshot that is in memory, unless it would then be too large to send.
+    pub(super) fn with_elections(
+        &self,
+        context: &mut Context<'_>,
+        mut snapshot: InlineSnapshot,
+    ) -> InlineSnapshot {
+        let (index, data) = (snapshot.position.index, snapshot.data.len() as u64);
+        let env = lend!(self, context);
+        let (chunk, room) = (env.chunk_size(), env.max_inline_data().saturating_sub(data));
+        let elections = match self.form {
+            StateForm::InParts if data > chunk => self.elections_for_chunks(context, index),
+            _ => self.elections_through(index),
+        };
+        let members = snapshot.peer_state.slice_ref(Elections::split(&snapshot.peer_state).0);
+        let whole = elections.around(&members);
+        snapshot.peer_state =
+            if (whole.len() - members.len()) as u64 <= room { whole } else { members };
+        snapshot
+    }
+}
