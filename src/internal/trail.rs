@@ -4,6 +4,7 @@
 //! and timestamps of some messages that it has passed. If the stream contradicts one, the reader goes back.
 
 use alloc::vec::Vec;
+use core::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
@@ -12,12 +13,27 @@ use crate::ids::Sequence;
 /// Maximum landmarks that a reader keeps.
 const MAX_LANDMARKS: usize = 8;
 
+/// The least that a stream skips.
+pub(crate) const MIN_GAP: u64 = 1 << 20;
+/// Each skip ends above this sequence.
+pub(crate) const MIN_END: u64 = 1 << 32;
+
 /// The identity of a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Landmark {
     pub(crate) sequence: Sequence,
     /// The message's timestamp in nanoseconds since the Unix epoch; zero for no message.
     pub(crate) time: i64,
+}
+
+impl Landmark {
+    /// The sequences between this message and a later one, if the stream has skipped them. It cannot have
+    /// assigned them at more than one in a microsecond.
+    pub(crate) fn skip_before(self, later: Self) -> Option<RangeInclusive<Sequence>> {
+        let (gap, nanos) = (later.sequence.since(self.sequence), later.time.abs_diff(self.time));
+        let is_skip = gap >= MIN_GAP.max(nanos / 1000) && later.sequence.get() >= MIN_END;
+        is_skip.then(|| self.sequence.next()..=later.sequence.previous())
+    }
 }
 
 /// Messages that a reader has passed, in ascending order. The older ones lie further apart.
@@ -38,6 +54,11 @@ impl Trail {
     /// The sequence of the newest landmark, or zero.
     pub(crate) fn end(&self) -> Sequence {
         self.0.last().map_or(Sequence::ZERO, |newest| newest.sequence)
+    }
+
+    /// The sequences that the stream had skipped. A trail keeps the landmarks on both sides of such a gap.
+    pub(crate) fn skips(&self) -> Vec<RangeInclusive<Sequence>> {
+        self.0.array_windows().filter_map(|[before, after]| before.skip_before(*after)).collect()
     }
 
     /// Moves the reader to a message. If that is a step back, the later landmarks no longer count.

@@ -5,8 +5,6 @@
 //! serve these. Whenever a delivery is missing, the link repeats its request, and the origin starts
 //! again at the link's position or at the consumer's ack floor. Invariant: the link acknowledges only
 //! what its stream has committed.
-//!
-//! Upstream: `setupMirrorConsumer` and `trySetupSourceConsumer` in `server/stream.go`.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -14,15 +12,19 @@ use alloc::string::String;
 
 use bytes::Bytes;
 use serde::Deserialize;
-use serde_json::json;
 
+use super::comparison::{Comparison, Finding, Stage};
 use super::lines::{LineEnd, Place, Post};
 use super::link::Link;
+use super::naming::{Errand, Naming};
+use super::order::{Order, deliver_subject};
+use super::parting::{Retreat, follow_parting, retreat};
 use crate::command::Message;
 use crate::event::ClientMessage;
-use crate::ids::{PeerId, Sequence};
-use crate::internal::client_link::ClientLink;
+use crate::groups::Groups;
+use crate::ids::{GroupId, PeerId, Sequence};
 use crate::internal::random::Random;
+use crate::internal::trail::Landmark;
 use crate::jetstream::link::{ECHO, STREAM_IDENTITY, header_number, with_echo};
 use crate::limits::Limits;
 use crate::stream::header_field;
@@ -34,7 +36,6 @@ use crate::wire::{
     read_json,
 };
 
-const HEARTBEAT: Duration = Duration::from_secs(1);
 /// The time without a response, delivery or heartbeat after which the link starts again.
 pub(super) const SILENCE: Duration = Duration::from_secs(5);
 /// The same in heartbeats, for a named consumer that sends them less often.
@@ -42,8 +43,8 @@ const SILENT_HEARTBEATS: u32 = 3;
 const MAX_HEARTBEAT: Duration = Duration::from_mins(1);
 /// The minimum time between two requests for a consumer. In this cluster, an unanswered one is then repeated.
 const RETRY: Duration = Duration::from_secs(1);
-/// The time after which the origin deletes a consumer without a subscriber.
-const INACTIVE: Duration = Duration::from_secs(10);
+/// The pause while a mirror reads a page of its index.
+const AWAIT_PAGE: Duration = Duration::from_millis(50);
 /// The queued bytes at which the link abandons its consumer. Flow control stops an origin earlier,
 /// unless the messages are very small.
 pub(super) const MAX_QUEUED: u64 = 64 << 20;
@@ -55,8 +56,15 @@ pub(super) struct External {
     prefixes: ExternalStream,
     /// Whether the consumer is in this cluster, so that messages do not go through the NATS server.
     pub(super) is_looped: bool,
-    /// The name in requests for a consumer, which is the same for every leader.
-    name: String,
+    pub(super) naming: Naming,
+    comparison: Comparison,
+    /// What the comparison has found, until the next step.
+    finding: Option<Finding>,
+    /// The purpose of the next consumer.
+    stage: Stage,
+    /// Whether a mirror has stopped, because its origin has other messages. Its error then stays until the
+    /// origin has its newest message again, or it has copied one.
+    has_stopped: bool,
     /// Whether the next request leaves out `sourcing`, because the origin has refused or ignored
     /// that field. Such an origin also needs a new name each time.
     is_legacy: bool,
@@ -155,11 +163,8 @@ fn identity_in(header: &[u8]) -> Option<&str> {
 }
 
 impl External {
-    /// `owner` identifies the link's stream.
-    pub(super) fn new(prefixes: ExternalStream, owner: &str, link: &Link) -> Self {
-        let kind = if link.is_mirror { "MIRROR" } else { "SRC" };
-        let name = format!("JS_{kind}_{}", PeerId::from_name(&format!("{owner} {}", link.key)));
-        Self { prefixes, name, ..Self::default() }
+    pub(super) fn new(prefixes: ExternalStream, naming: Naming) -> Self {
+        Self { prefixes, naming, ..Self::default() }
     }
 
     /// For a durable consumer in this cluster.
@@ -171,12 +176,14 @@ impl External {
 
     /// The request to delete the link's consumer, if the origin has made it durable.
     pub(super) fn deletion(&self, link: &Link) -> Option<ClientMessage> {
-        let (api, name) = (&self.prefixes.api, &self.name);
-        (self.acknowledges && link.consumer.is_none()).then(|| ClientMessage {
-            subject: format!("{api}.CONSUMER.DELETE.{}.{name}", link.source.name).into(),
-            reply: format!("$JSC.R.{name}").into(),
-            ..ClientMessage::default()
-        })
+        let name = self.naming.current();
+        let is_durable = self.acknowledges && link.consumer.is_none();
+        is_durable.then(|| self.deletion_of(link, name, format!("$JSC.R.{name}").into()))
+    }
+
+    fn deletion_of(&self, link: &Link, name: &str, reply: Bytes) -> ClientMessage {
+        let subject = format!("{}.CONSUMER.DELETE.{}.{name}", self.prefixes.api, link.source.name);
+        ClientMessage { subject: subject.into(), reply, ..ClientMessage::default() }
     }
 
     /// The subject that the link must subscribe to.
@@ -238,46 +245,91 @@ impl External {
         self.next_request = now + SILENCE;
     }
 
-    /// Handles an expired deadline. Returns the request to publish, after subscribing to the inbox.
+    /// Acts on a finding and on an expired deadline. Returns the request to publish, after subscribing to
+    /// the inbox.
     pub(super) fn step(
         &mut self,
+        groups: &mut Groups,
+        group: GroupId,
         link: &mut Link,
-        now: Time,
-        clients: &ClientLink,
-        random: &mut Random,
     ) -> Option<ClientMessage> {
+        let now = groups.now;
+        if let Some(finding) = self.finding.take() {
+            self.follow(groups, group, link, finding);
+        }
         if self.inbox().is_some() && self.silent_at <= now {
             self.state = State::Idle;
+            self.naming.unanswered();
             link.fail(&format!("no response from the JetStream at {}", self.prefixes.api));
         }
-        if matches!(self.state, State::Receiving { .. }) {
-            return None;
+        if link.consumer.is_none() {
+            self.naming.note_releases(are_upgraded(groups, group));
+        }
+        match self.state {
+            State::Receiving { .. } if self.naming.is_due() => self.state = State::Idle,
+            State::Receiving { .. } => return None,
+            _ => {}
         }
         self.deadline(link).filter(|due| *due <= now)?;
+        let mirror = groups.stream(group).filter(|_| link.is_mirror).map(|own| own.index());
+        let Ok(comparison) = Comparison::new(self.stage, link, mirror) else {
+            self.next_request = now + AWAIT_PAGE;
+            groups.step_stream_soon(group);
+            return None;
+        };
+        (self.comparison, self.stage) = (comparison, Stage::default());
         if matches!(self.state, State::Idle) {
             self.silent_at = now + SILENCE;
         }
         self.requested_at = now;
         self.next_request = now + RETRY;
+        let clients = &groups.out.clients;
         if !clients.leaf {
             link.fail("an external origin needs `jetwake serve`");
         } else if clients.max_payload().is_none() {
             link.fail("there is no connection to the NATS server");
         } else if !link.has_bad_filter() {
-            return Some(self.request(link, random));
+            link.names_times = !link.is_mirror;
+            return Some(self.request(link, &mut groups.random));
         }
         None
+    }
+
+    /// Chooses the next consumer after a comparison.
+    fn follow(&mut self, groups: &mut Groups, group: GroupId, link: &mut Link, finding: Finding) {
+        let stage = match finding {
+            Finding::Next(stage) => Some(stage),
+            Finding::Parted(parting) => {
+                let decide = |mirror: &_| match retreat(mirror, self.comparison.upper(), parting) {
+                    // A durable consumer shows no earlier messages.
+                    Retreat::Search(_) if self.acknowledges => match parting.agreed {
+                        Sequence::ZERO => Retreat::Stop,
+                        _ => Retreat::Cut(parting.passed),
+                    },
+                    retreat => retreat,
+                };
+                let retreat = follow_parting(groups, group, link, parting, decide);
+                self.has_stopped |= retreat == Some(Retreat::Stop);
+                match retreat {
+                    None => Some(Stage::default()),
+                    Some(Retreat::Search(upper)) => Some(Stage::search(upper)),
+                    Some(_) => None,
+                }
+            }
+        };
+        self.stage = stage.unwrap_or_default();
+        self.next_request = groups.now + if stage.is_some() { Duration::ZERO } else { RETRY };
     }
 
     fn request(&mut self, link: &Link, random: &mut Random) -> ClientMessage {
         let drawn = random.inbox_token();
         let token: String = drawn.into_iter().map(char::from).collect();
-        let (ExternalStream { api, deliver }, stream) = (&self.prefixes, &link.source.name);
         let reply = Bytes::from(format!("$JSC.R.{token}"));
         if let Some(consumer) = &link.consumer {
             let deliver = Bytes::from(consumer.deliver_subject.clone());
             let reply = if self.is_looped { deliver.clone() } else { reply };
             self.state = State::Creating { reply: reply.clone(), deliver };
+            let (api, stream) = (&self.prefixes.api, &link.source.name);
             let subject = format!("{api}.CONSUMER.RESET.{stream}.{}", consumer.name).into();
             // With this field, nats-server names the stream's identity in its response.
             let header = format!("NATS/1.0\r\n{STREAM_IDENTITY}: {}\r\n\r\n", link.identity).into();
@@ -285,48 +337,32 @@ impl External {
             let header = with_echo(header, echo);
             return ClientMessage { subject, reply, header, payload: Bytes::new() };
         }
-        let kind = if link.is_mirror { "M" } else { "S" };
-        let deliver =
-            format!("{}.{kind}.{token}", if deliver.is_empty() { "$JS" } else { deliver });
-        let name = if self.is_legacy { &format!("{}_{token}", self.name) } else { &self.name };
-        let mut subject = format!("{api}.CONSUMER.CREATE.{stream}");
-        let mut config = json!({
-            "name": name,
-            "deliver_subject": deliver,
-            "ack_policy": "none",
-            "max_deliver": 1,
-            "idle_heartbeat": HEARTBEAT.as_nanos() as u64,
-            "inactive_threshold": INACTIVE.as_nanos() as u64,
-            "flow_control": true,
-            "direct": true,
-        });
-        config[if self.is_legacy { "mem_storage" } else { "sourcing" }] = json!(true);
-        match link.start() {
-            (_, Some(time)) => {
-                config["deliver_policy"] = json!("by_start_time");
-                config["opt_start_time"] = json!(time);
-            }
-            (from, None) => {
-                config["deliver_policy"] = json!("by_start_sequence");
-                config["opt_start_seq"] = json!(from);
-            }
-        }
-        match &link.filters[..] {
-            [] => {}
-            [filter] => {
-                subject = format!("{subject}.{name}.{filter}");
-                config["filter_subject"] = json!(filter);
-            }
-            filters => config["filter_subjects"] = json!(filters),
-        }
-        self.state = State::Creating { reply: reply.clone(), deliver: deliver.into() };
-        let payload = format!("{}", json!({ "stream_name": stream, "config": config })).into();
-        // A recreated origin refuses the request, and so makes no durable consumer that starts late.
-        let header = match link.is_mirror || link.identity.is_empty() {
-            true => Bytes::new(),
-            false => format!("NATS/1.0\r\n{STREAM_IDENTITY}: {}\r\n\r\n", link.identity).into(),
+        let mut order = Order {
+            name: "",
+            action: None,
+            deliver: deliver_subject(&self.prefixes, link, &token),
+            start: self.comparison.start(link),
+            reader: (!self.is_legacy).then_some(&self.naming.reader),
         };
-        ClientMessage { subject: subject.into(), reply, header, payload }
+        let unique = format!("{}_{token}", self.naming.current());
+        match self.naming.errand() {
+            Errand::Read { .. } if self.is_legacy => order.name = &unique,
+            Errand::Read { name, may_create } => {
+                (order.name, order.action) = (name, (!may_create).then_some("update"));
+            }
+            Errand::Reserve { name, from } => {
+                // With the same subject, another leader can repeat this request.
+                order.deliver = deliver_subject(&self.prefixes, link, &self.naming.reader);
+                (order.name, order.action, order.start) = (name, Some("create"), (from, None));
+            }
+            Errand::Delete { name } => {
+                self.state = State::Creating { reply: reply.clone(), deliver: Bytes::new() };
+                return self.deletion_of(link, name, reply);
+            }
+        }
+        self.state =
+            State::Creating { reply: reply.clone(), deliver: order.deliver.clone().into() };
+        order.to_request(&self.prefixes.api, link, reply)
     }
 
     /// Whether a response names another origin, and may be older than what the link knows. A source that
@@ -393,9 +429,8 @@ impl External {
         }
         let goes_on = match &mut self.state {
             State::Idle => false,
-            State::Receiving { delivered, .. } if !restarts => {
-                receive(link, now, delivered, self.acknowledges.then_some(&mut self.past), message)
-                    && link.queued_bytes() < MAX_QUEUED
+            State::Receiving { .. } if !restarts => {
+                self.receive(link, now, message) && link.queued_bytes() < MAX_QUEUED
             }
             // A repeated request resets the consumer twice.
             State::Creating { deliver, .. } | State::Receiving { deliver, .. } => {
@@ -419,8 +454,15 @@ impl External {
         message: &ClientMessage,
     ) -> bool {
         let api = &self.prefixes.api;
+        let reads = matches!(self.naming.errand(), Errand::Read { .. });
         match read_json::<Created>("consumer_create_response", &message.payload, limits) {
-            Ok(Created { error: Some(error), .. }) => self.refused(link, now, error),
+            Ok(Created { error, .. }) if error.is_some() || !reads => {
+                if link.consumer.is_none() && self.naming.responded(now, link, error.as_ref()) {
+                    self.next_request = now;
+                } else if let Some(error) = error {
+                    self.refused(link, now, error);
+                }
+            }
             Ok(Created { delivered: Some(delivered), num_pending, config, ts, .. }) => {
                 self.acknowledges = config.ack_policy == AckPolicy::FlowControl;
                 self.heartbeat = Duration::from_nanos(config.idle_heartbeat).min(MAX_HEARTBEAT);
@@ -438,17 +480,31 @@ impl External {
                     return false;
                 }
                 let floor = if delivered.consumer_seq == 0 { delivered.stream_seq } else { 0 };
-                link.skip(Sequence::new(floor));
+                let floor = Sequence::new(floor);
+                if link.consumer.is_none()
+                    && !self.naming.accepted(self.acknowledges.then_some(floor))
+                {
+                    self.next_request = now;
+                    return false;
+                }
+                if self.acknowledges {
+                    self.comparison.settle();
+                } else if let Some(finding) = self.comparison.begin(link, floor, num_pending) {
+                    self.finding = Some(finding);
+                    return false;
+                }
+                link.skip(floor);
                 let time = ts.and_then(|it| it.unix_nanos());
                 self.past = Past {
-                    floor: Sequence::new(if link.consumer.is_some() { floor } else { 0 }),
+                    floor: if link.consumer.is_some() { floor } else { Sequence::ZERO },
                     time: time.and(time.max(self.past.doubted)),
                     doubted: None,
                 };
-                link.hear(now, Some(num_pending));
+                self.hear(link, now, Some(num_pending));
                 return true;
             }
             _ if message.payload.is_empty() => {
+                self.naming.unanswered();
                 link.fail(&format!("no JetStream responds at {api}"))
             }
             _ => link.fail(&format!("the JetStream at {api} sent an invalid response")),
@@ -469,70 +525,101 @@ impl External {
             link.fail_with(error);
         }
     }
-}
 
-/// Handles a delivery or a status, and returns whether the link has every delivery so far. A link
-/// that acknowledges has a `past`.
-fn receive(
-    link: &mut Link,
-    now: Time,
-    delivered: &mut SequencePair,
-    past: Option<&mut Past>,
-    message: ClientMessage,
-) -> bool {
-    let acknowledges = past.is_some();
-    let ClientMessage { reply, header, payload, .. } = message;
-    if let Some((ack, subject)) = split_reply(&reply) {
+    fn hear(&self, link: &mut Link, now: Time, pending: Option<u64>) {
+        if !self.has_stopped {
+            link.hear(now, pending);
+        }
+    }
+
+    /// Handles a delivery or a status, and returns whether the link goes on with its consumer.
+    fn receive(&mut self, link: &mut Link, now: Time, message: ClientMessage) -> bool {
+        let State::Receiving { delivered, .. } = &mut self.state else { return false };
+        let ClientMessage { reply, header, payload, .. } = message;
+        let Some((ack, subject)) = split_reply(&reply) else {
+            let delivered = *delivered;
+            return self.receive_status(link, now, delivered, reply, &header);
+        };
         if ack.consumer != delivered.consumer.next() || ack.stream <= delivered.stream {
             return false;
         }
         *delivered = SequencePair { consumer: ack.consumer, stream: ack.stream };
         let time = Time::from_nanos(ack.timestamp);
+        let landmark = Landmark { sequence: ack.stream, time: time.as_timestamp() };
+        self.finding = self.comparison.see(link, landmark, ack.pending);
+        if self.finding.is_some() {
+            return false;
+        }
         let message = Message { sequence: ack.stream, time, subject, header, payload };
-        if acknowledges && link.has_passed_over(&message) {
-            link.fail(&format!("the origin has a new message at sequence {}", ack.stream));
+        self.has_stopped &= !link.trail.landmarks().ends_with(&[landmark]);
+        if message.sequence > link.received() {
+            self.has_stopped = false;
+            link.trail.pass(landmark);
+            link.receive(message);
+        } else if self.acknowledges && !self.past.covers(&message) {
+            // The link would acknowledge this message without copying it.
             return false;
         }
-        // The link would acknowledge this message without copying it.
-        if message.sequence <= link.received() && past.is_some_and(|it| !it.covers(&message)) {
+        self.hear(link, now, Some(ack.pending));
+        true
+    }
+
+    fn receive_status(
+        &mut self,
+        link: &mut Link,
+        now: Time,
+        SequencePair { consumer, stream }: SequencePair,
+        reply: Bytes,
+        header: &Bytes,
+    ) -> bool {
+        let is_flow_control = reply.starts_with(FLOW_CONTROL);
+        let has_all = header_number(header, "Nats-Last-Consumer") == Some(consumer.get());
+        if !header.starts_with(b"NATS/1.0 100") || !is_flow_control && !has_all {
             return false;
         }
-        link.receive(message);
-        link.hear(now, Some(ack.pending));
-        return true;
-    }
-    if !header.starts_with(b"NATS/1.0 100") {
-        return false;
-    }
-    let SequencePair { consumer, stream } = *delivered;
-    let position = || match acknowledges {
-        true => format!(
-            "NATS/1.0\r\nNats-Last-Consumer: {consumer}\r\nNats-Last-Stream: {stream}\r\n\r\n"
-        )
-        .into(),
-        false => Bytes::new(),
-    };
-    if reply.starts_with(FLOW_CONTROL) {
-        link.confirm(reply, position());
-        return true;
-    }
-    if header_number(&header, "Nats-Last-Consumer") != Some(consumer.get()) {
-        return false;
-    }
-    match header_field(&header, "Nats-Consumer-Stalled") {
-        Some(reply) => {
+        let stalled = header_field(header, "Nats-Consumer-Stalled");
+        if self.acknowledges || !is_flow_control && stalled.is_none() {
+            self.finding = self.comparison.conclude(link);
+            if self.finding.is_some() {
+                return false;
+            }
+        }
+        let position = || match self.acknowledges {
+            true => format!(
+                "NATS/1.0\r\nNats-Last-Consumer: {consumer}\r\nNats-Last-Stream: {stream}\r\n\r\n"
+            )
+            .into(),
+            false => Bytes::new(),
+        };
+        if is_flow_control {
+            link.confirm(reply, position());
+        } else if let Some(reply) = stalled {
             if link.is_drained() && reply.starts_with(FLOW_CONTROL) {
                 link.confirm(header.slice_ref(reply), position());
             }
-            link.hear(now, None);
-        }
-        None => {
+            self.hear(link, now, None);
+        } else {
+            self.hear(link, now, Some(0));
             // As in nats-server, a filtered mirror ends at its last match.
             let is_unfiltered = link.filters.is_empty() && link.consumer.is_none();
-            let last = header_number(&header, "Nats-Last-Stream").filter(|_| is_unfiltered);
-            link.skip(Sequence::new(last.unwrap_or_default()));
-            link.hear(now, Some(0));
+            let last = header_number(header, "Nats-Last-Stream").filter(|_| is_unfiltered);
+            if let Some(last) = last.map(Sequence::new) {
+                link.skip(last);
+                if link.is_mirror && !self.acknowledges && self.comparison.ends_early(link, last) {
+                    link.fail_past_end();
+                }
+            }
         }
+        true
     }
-    true
+}
+
+/// Whether all replicas of a stream run this release; `None` if none is known not to, but one is silent.
+fn are_upgraded(groups: &Groups, group: GroupId) -> Option<bool> {
+    let others = groups.group_at(group)?.member.raft.others();
+    let mut all = others.iter().map(|peer| groups.common.fitness.is_upgraded(*peer));
+    if all.clone().any(|it| it == Some(false)) {
+        return Some(false);
+    }
+    all.all(|it| it.is_some()).then_some(true)
 }

@@ -67,9 +67,9 @@ pub(super) struct Link {
     transforms: Vec<Transform>,
     /// The origin's sequence through which everything is queued, proposed or stored.
     received: Sequence,
-    /// The time of a mirror's newest message, if it is known.
+    /// The time of the newest message that the link has had, if that is known.
     newest: Option<Time>,
-    /// Some messages that a source has received. A mirror has its own.
+    /// Some messages that the link has received. A mirror in its origin's cluster uses its own instead.
     pub(super) trail: Trail,
     /// Whether a source's copies name the times of their originals, for the trail of later leaders.
     pub(super) names_times: bool,
@@ -131,7 +131,12 @@ impl Link {
         let (key, is_mirror) =
             (source_key(source, consumer.as_ref()), stream.config().mirror.is_some());
         let CommittedPosition { sequence: received, identity, trail } = match is_mirror {
-            true => CommittedPosition { sequence: stream.copied_through(), ..Default::default() },
+            true => {
+                let newest = stream.index().last_matching(&Filters::default());
+                let newest = newest.and_then(|sequence| Landmark::at(stream.index(), sequence));
+                let (sequence, trail) = (stream.copied_through(), newest.into_iter().collect());
+                CommittedPosition { sequence, trail, ..Default::default() }
+            }
             false => stream.origins.position(&key),
         };
         inject_bug!(
@@ -144,8 +149,13 @@ impl Link {
             SourceResumesEarly,
             received = if is_mirror { received } else { received.previous() }
         );
-        let last = stream.index().last_matching(&Filters::default()).filter(|_| is_mirror);
-        let newest = last.and_then(|last| stream.index().times_of(last));
+        let in_trail = trail.landmarks().iter().map(|landmark| landmark.time).max();
+        let newest = match is_mirror {
+            // It may have removed its last messages.
+            true => in_trail.max(stream.info().last_ts.unix_nanos().filter(|time| *time > 0)),
+            // A leader of release 0.4.0 has named no times of an external origin.
+            false => in_trail.filter(|_| trail.end() == received),
+        };
         let transforms = source.subject_transforms.iter();
         // The meta leader has refused invalid transforms.
         let transforms = transforms.filter_map(|one| Transform::new(&one.src, &one.dest).ok()?);
@@ -157,7 +167,7 @@ impl Link {
             filters: filters(source),
             transforms: transforms.collect(),
             received,
-            newest: newest.map(|(_, time)| Time::from_nanos(time.cast_unsigned())),
+            newest: newest.map(|time| Time::from_nanos(time.cast_unsigned())),
             trail,
             proposing: identity.clone(),
             identity,
@@ -180,6 +190,10 @@ impl Link {
 
     pub(super) const fn received(&self) -> Sequence {
         self.received
+    }
+
+    pub(super) fn newest(&self) -> Option<Time> {
+        self.newest.filter(|_| self.received > Sequence::ZERO)
     }
 
     pub(super) const fn queued_bytes(&self) -> u64 {
@@ -231,17 +245,11 @@ impl Link {
         self.trail.pass(Landmark { sequence: common.next(), time: 0 });
     }
 
-    /// Whether a mirror has used a message's sequence before the message was stored. Then the origin
-    /// was recreated.
-    pub(super) fn has_passed_over(&self, message: &Message) -> bool {
-        message.sequence <= self.received && self.newest.is_some_and(|time| time < message.time)
-    }
-
     /// Queues the origin's next message, unless the link has it already.
     pub(super) fn receive(&mut self, message: Message) {
         if message.sequence > self.received {
             self.received = message.sequence;
-            self.newest = self.newest.max(self.is_mirror.then_some(message.time));
+            self.newest = self.newest.max(Some(message.time));
             self.queued_messages += 1;
             self.push(Item::Message(message));
         }
@@ -290,6 +298,14 @@ impl Link {
             false => ApiError::SOURCE_CONSUMER_SETUP_FAILED,
         };
         self.fail_with(error.with(&[("err", &why)]));
+    }
+
+    /// Reports that the origin has lost the end of a mirror's messages.
+    pub(super) fn fail_past_end(&mut self) {
+        self.fail(&format!(
+            "the origin ends before sequence {}, at which the mirror is",
+            self.received
+        ));
     }
 
     /// Like [`fail`](Self::fail). Returns whether that changes the error.

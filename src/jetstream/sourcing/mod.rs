@@ -6,21 +6,26 @@
 //!
 //! * `link` is the part that all origins share.
 //! * `pull` fetches from an origin in this cluster, where `serve` responds.
-//! * `parting` takes such a link back if its origin went back.
+//! * `parting` takes a link back if its origin went back.
 //! * `external` reads an origin through a consumer: one in another JetStream, over the leaf
-//!   connection, or a durable one that the configuration names.
+//!   connection, or a durable one that the configuration names. `naming` and `order` make its request,
+//!   and `comparison` checks its first deliveries.
 //! * `lines` keeps the messages of such a durable consumer in order between the nodes of this cluster.
 //! * `holds` tells an origin's retention what its links still need.
 
+mod comparison;
 mod external;
 mod holds;
 mod lineage;
 mod lines;
 mod link;
+mod naming;
+mod order;
 mod parting;
 mod pull;
 mod serve;
 
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -31,6 +36,7 @@ pub(super) use self::holds::Hold;
 pub(super) use self::lines::Post;
 use self::lines::{Lines, Place};
 use self::link::Link;
+use self::naming::{Naming, Owner};
 use self::pull::Pull;
 use self::serve::Session;
 use crate::cluster::alternates::stream_alternates;
@@ -105,7 +111,7 @@ struct Copier {
 #[derive(Debug)]
 enum Transport {
     Pull(Pull),
-    External(External),
+    External(Box<External>),
 }
 
 impl Sourcing {
@@ -127,9 +133,8 @@ impl Sourcing {
 }
 
 impl Copier {
-    /// Keeps the links whose origin is unchanged, and starts the others. `owner` distinguishes the
-    /// stream from all others, in any system.
-    fn reconfigure(&mut self, stream: &Stream, owner: &str, node: &Config) {
+    /// Keeps the links whose origin is unchanged, and starts the others.
+    fn reconfigure(&mut self, stream: &Stream, owner: &Owner<'_>, node: &Config) {
         let config = stream.config();
         self.revision = Some(stream.revision());
         self.configured = stream.logged_config() == Some(config);
@@ -140,14 +145,17 @@ impl Copier {
         let mut old: SortedMap<_, _> = old.map(|both| (both.0.key.clone(), both)).collect();
         let start = |(source, consumer): (&StreamSource, Option<SourceConsumer>)| {
             let link = Link::new(stream, source, consumer, &node.limits);
-            let kept = old.remove(&link.key).filter(|(old, _)| old.is_like(&link));
+            let mut kept = old.remove(&link.key).filter(|(old, _)| old.is_like(&link));
+            if let Some((link, Transport::External(external))) = &mut kept {
+                external.naming.reconfigure(owner, link);
+            }
             kept.unwrap_or_else(|| {
                 let external = source.external.clone().filter(|_| !is_local(source, &node.domain));
                 let transport = match (external, &link.consumer) {
-                    (Some(prefixes), _) => {
-                        Transport::External(External::new(prefixes, owner, &link))
-                    }
-                    (None, Some(_)) => Transport::External(External::looped(&node.domain)),
+                    (Some(prefixes), _) => Transport::External(
+                        External::new(prefixes, Naming::new(owner, &link)).into(),
+                    ),
+                    (None, Some(_)) => Transport::External(External::looped(&node.domain).into()),
                     (None, None) => Transport::Pull(Pull::default()),
                 };
                 (link, transport)
@@ -159,7 +167,7 @@ impl Copier {
     /// The link that waits for messages on this subject.
     fn subscriber(&mut self, subject: &Bytes) -> Option<(&mut Link, &mut External)> {
         self.links.iter_mut().find_map(|(link, transport)| match transport {
-            Transport::External(it) if it.inbox() == Some(subject) => Some((link, it)),
+            Transport::External(it) if it.inbox() == Some(subject) => Some((link, &mut **it)),
             _ => None,
         })
     }
@@ -372,7 +380,8 @@ impl Sourcing {
         let knows_positions = stream.index().last() >= copier.after.min(after);
         if knows_positions && copier.revision != Some(stream.revision()) {
             let created = groups.assignment(&key).map(|it| it.assignment.created);
-            let owner = format!("{} {} {}", key.account, key.name, created.unwrap_or_default());
+            let (created, domain) = (created.unwrap_or_default(), &groups.config.domain);
+            let owner = Owner { key: &key, created, domain, config: stream.config() };
             copier.reconfigure(stream, &owner, &groups.config);
             copier.stream = Some(key.clone());
         }
@@ -430,8 +439,7 @@ impl Sourcing {
                     let Groups { now, me, config, out, .. } = groups;
                     let post = &mut Post { now: *now, me: *me, limits: &config.limits, out };
                     external.keep_line(post, link, confirmation.as_ref());
-                    let (clients, random) = (&groups.out.clients, &mut groups.random);
-                    let request = external.step(link, groups.now, clients, random);
+                    let request = external.step(groups, id, link);
                     let all = confirmation.into_iter().chain(request);
                     requests.extend(all.map(|message| (external.is_looped, message)));
                 }

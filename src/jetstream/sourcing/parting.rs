@@ -1,19 +1,23 @@
-//! Lets a link notice that its origin in this cluster went back, and find the last common message.
+//! Takes a link back to the last message that it has in common with an origin that went back.
 //!
-//! Each request names messages that the link has copied. An origin that contradicts them responds with a
+//! In this cluster, each request names messages that the link has copied. An origin that contradicts them responds with a
 //! [`Parting`]. A source then copies again from there. A mirror narrows the place down, and is cut there.
 
+use alloc::format;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::command::Message;
-use crate::ids::Sequence;
+use super::link::Link;
+use crate::command::{Message, Report};
+use crate::groups::Groups;
+use crate::ids::{GroupId, Sequence};
 use crate::internal::trail::{Landmark, Trail};
 use crate::internal::work::Exhausted;
 use crate::stream::index::{Filters, StreamIndex};
 use crate::stream::trail::Parting;
 use crate::time::Time;
+use crate::wire::StorageType;
 
 /// Maximum landmarks in a request. An origin ignores further ones.
 const MAX_PROBES: usize = 96;
@@ -100,6 +104,50 @@ pub(super) fn retreat(mirror: &StreamIndex, upper: Option<Sequence>, parting: Pa
     } else {
         Retreat::Cut(passed)
     }
+}
+
+/// Takes a link back to where its origin has left it. A mirror does what `decide` says, and returns that.
+pub(super) fn follow_parting(
+    groups: &mut Groups,
+    group: GroupId,
+    link: &mut Link,
+    parting: Parting,
+    decide: impl FnOnce(&StreamIndex) -> Retreat,
+) -> Option<Retreat> {
+    let (origin, copied) = (link.source.name.clone(), link.received());
+    let Some(mirror) = groups.stream(group).filter(|_| link.is_mirror) else {
+        link.go_back(parting.passed);
+        let what = format!(
+            "stream {origin:?} went back: this source had copied it up to sequence {copied}, and \
+             copies again from {}",
+            parting.passed.next()
+        );
+        groups.out.report(group, Report::WentBack(what));
+        return None;
+    };
+    let can_cut = groups.common.disk.generations && mirror.config().storage == StorageType::File;
+    let retreat = match decide(mirror.index()) {
+        Retreat::Cut(_) if !can_cut => Retreat::Stop,
+        retreat => retreat,
+    };
+    match retreat {
+        Retreat::Wait => link.fail_past_end(),
+        Retreat::Search(_) => {}
+        Retreat::Cut(after) => {
+            link.cut_after = Some(after);
+            link.fail(&format!("the origin went back to sequence {after}"));
+        }
+        Retreat::Stop => {
+            let why = format!(
+                "stream {origin:?} has started over since sequence {copied} was copied, so the mirror \
+                 keeps its messages and stops: recreate the copy"
+            );
+            if link.fail_anew(&why) {
+                groups.out.report(group, Report::WentBack(why));
+            }
+        }
+    }
+    Some(retreat)
 }
 
 #[cfg(test)]

@@ -11,11 +11,11 @@ use alloc::vec::Vec;
 
 use super::lineage;
 use super::link::Link;
-use super::parting::{Retreat, markers_of, probes, retreat};
+use super::parting::{Retreat, follow_parting, markers_of, probes, retreat};
 use super::serve::HOLD;
 use super::{Sourcing, Transport, assigned_part};
 use crate::cluster::assignments::{Assigned, StreamKey};
-use crate::command::{Message, Report};
+use crate::command::Message;
 use crate::groups::Groups;
 use crate::groups::siblings::owns;
 use crate::ids::{GroupId, PeerId, Sequence};
@@ -286,40 +286,12 @@ impl Sourcing {
             search: pull.search,
             ..Pull::default()
         };
-        let (origin, copied) = (link.source.name.clone(), link.received());
-        let Some(mirror) = groups.stream(group).filter(|_| link.is_mirror) else {
-            link.go_back(parting.passed);
-            let what = format!(
-                "stream {origin:?} went back: this source had copied it up to sequence {copied}, and \
-                 copies again from {}",
-                parting.passed.next()
-            );
-            return groups.out.report(group, Report::WentBack(what));
-        };
-        let can_cut =
-            groups.common.disk.generations && mirror.config().storage == StorageType::File;
-        match retreat(mirror.index(), pull.search, parting) {
-            Retreat::Wait => {
-                pull.search = Some(parting.bound.next());
-                link.fail(&format!(
-                    "the origin ends before sequence {copied}, at which the mirror is"
-                ));
-            }
-            Retreat::Search(upper) => (pull.search, pull.due) = (Some(upper), now),
-            Retreat::Cut(after) if can_cut => {
-                link.cut_after = Some(after);
-                link.fail(&format!("the origin went back to sequence {after}"));
-            }
-            Retreat::Cut(_) | Retreat::Stop => {
-                pull.due = now + HOLD;
-                let why = format!(
-                    "stream {origin:?} has started over since sequence {copied} was copied, so the mirror \
-                     keeps its messages and stops: recreate the copy"
-                );
-                if link.fail_anew(&why) {
-                    groups.out.report(group, Report::WentBack(why));
-                }
-            }
+        let search = pull.search;
+        match follow_parting(groups, group, link, parting, |it| retreat(it, search, parting)) {
+            Some(Retreat::Wait) => pull.search = Some(parting.bound.next()),
+            Some(Retreat::Search(upper)) => (pull.search, pull.due) = (Some(upper), now),
+            Some(Retreat::Stop) => pull.due = now + HOLD,
+            Some(Retreat::Cut(_)) | None => {}
         }
     }
 

@@ -4,14 +4,11 @@
 //! hardly reach. Such a gap could not be listed in a response either.
 
 use alloc::vec::Vec;
+use core::ops::RangeInclusive;
 
 use super::{Deleted, StreamIndex};
 use crate::ids::Sequence;
-
-/// The least that a stream skips.
-const MIN_GAP: u64 = 1 << 20;
-/// Each skip ends above this sequence.
-const MIN_END: u64 = 1 << 32;
+use crate::internal::trail::{Landmark, MIN_END, MIN_GAP};
 
 impl StreamIndex {
     /// The gaps that skips have left, as ascending, inclusive ranges.
@@ -33,6 +30,15 @@ impl StreamIndex {
             last.next().since(*first) >= MIN_GAP - 1 && last.get() >= MIN_END
         };
         runs.map(widen).filter(is_skip).collect()
+    }
+
+    /// Those gaps whose neighbours are too close in time for any deletion to have left them.
+    pub(crate) fn skips_between_messages(&self) -> Vec<RangeInclusive<Sequence>> {
+        let landmark = |sequence| Some(Landmark { sequence, time: self.times_of(sequence)?.0 });
+        let between = |(first, last): (Sequence, Sequence)| {
+            landmark(first.previous())?.skip_before(landmark(last.next())?)
+        };
+        self.skips().into_iter().filter_map(between).collect()
     }
 
     pub(crate) const fn set_replaced_history(&mut self, has_replaced: bool) {

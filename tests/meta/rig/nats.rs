@@ -227,8 +227,21 @@ impl Servers {
 
     /// Takes the messages that clients have received on the subjects that match a filter.
     pub(crate) fn received(&mut self, filter: &str) -> Vec<ClientMessage> {
-        let taken = self.nats().received.extract_if(.., |(to, _)| matches(filter.as_bytes(), to));
-        taken.map(|(_, message)| message).collect()
+        let taken = self.received_on(|to| matches(filter.as_bytes(), to));
+        taken.into_iter().map(|(_, message)| message).collect()
+    }
+
+    /// Like [`received`](Self::received), with the subject that each message was sent to.
+    pub(crate) fn received_on(
+        &mut self,
+        is_meant: impl Fn(&[u8]) -> bool,
+    ) -> Vec<(Bytes, ClientMessage)> {
+        self.nats().received.extract_if(.., |(to, _)| is_meant(to)).collect()
+    }
+
+    /// Whether a node subscribes to a subject.
+    pub(crate) fn subscribes_to(&mut self, subject: &str) -> bool {
+        self.nats().server.has_leaf_for(subject.as_bytes())
     }
 
     /// Sends a request, and waits for its response; `None` if no node subscribes to the subject.

@@ -3,6 +3,9 @@
 use super::*;
 use crate::rig::nats::json;
 
+/// The time of every delivery.
+const TIME: &str = "2026-01-01T00:00:00Z";
+
 /// The other JetStream's side of one link.
 struct Origin {
     servers: Servers,
@@ -20,10 +23,15 @@ impl Origin {
         Self { servers, deliver: String::new() }
     }
 
-    /// Waits for a request for a consumer, responds to it, and returns its first sequence.
+    /// Waits for a request that creates a consumer, responds to it, and returns its first sequence or time.
     fn respond(&mut self, identity: &str, response: &str) -> Value {
         for _ in 0..100 {
             if let Some(request) = self.servers.received("$JS.hub.API.CONSUMER.CREATE.O").pop() {
+                if json(&request)["action"] == "update" {
+                    let missing = r#"{"error":{"code":400,"err_code":10149,"description":"none"}}"#;
+                    self.servers.client_send(&text(&request.reply), "", "", missing);
+                    continue;
+                }
                 let header = format!("NATS/1.0\r\nNats-Stream-Identity: {identity}\r\n\r\n");
                 assert_eq!(
                     self.servers.client_send(&text(&request.reply), "", &header, response),
@@ -31,7 +39,7 @@ impl Origin {
                 );
                 let config = &json(&request)["config"];
                 self.deliver = config["deliver_subject"].as_str().expect("it is text").into();
-                return config["opt_start_seq"].clone();
+                return config.get("opt_start_seq").unwrap_or(&config["opt_start_time"]).clone();
             }
             self.servers.wait(Duration::from_millis(100));
         }
@@ -65,12 +73,12 @@ fn a_link_starts_again_at_its_position_whenever_it_misses_something() {
     ];
     let mut origin = Origin::new("mirror");
     for (next, fault) in (1..).step_by(2).zip(faults) {
-        assert_eq!(origin.accept("A"), next);
+        assert_eq!(origin.accept("A"), if next == 1 { json!(1) } else { json!(TIME) });
         origin.deliver(1, next + 1);
         assert_eq!(info(&mut origin.servers, "S")["mirror"]["lag"], 7);
         fault(&mut origin);
     }
-    assert_eq!(origin.accept("A"), 11);
+    assert_eq!(origin.accept("A"), TIME);
     assert_eq!(listing(&mut origin.servers, "S"), "2:o.2 4:o.4 6:o.6 8:o.8 10:o.10");
 }
 
@@ -147,7 +155,7 @@ fn a_source_reports_bad_responses_and_starts_over_with_a_new_origin() {
     origin.deliver(1, 5);
     origin.servers.restart_as_they_are();
     origin.servers.await_stream_leader("S");
-    assert_eq!([origin.accept("B"), origin.accept("B")], [6, 1]);
+    assert_eq!([origin.accept("B"), origin.accept("B")], [json!(TIME), json!(1)]);
     origin.deliver(1, 1);
     assert_eq!(listing(&mut origin.servers, "S"), "1:o.5 2:o.1");
 }

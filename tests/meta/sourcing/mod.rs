@@ -4,6 +4,7 @@ mod durable;
 mod external;
 mod failures;
 mod removals;
+mod sites;
 
 use jetwake::event::Request;
 use jetwake::time::Duration;

@@ -296,7 +296,9 @@ fn change(
         return Err(ApiError::CONSUMER_ALREADY_EXISTS);
     }
     if config != existing.config {
-        let bound = grounds.bound && !config.sourcing();
+        // A link's new leader takes its consumer over, but another reader of the same name must not.
+        let is_same_link = config.sourcing() && config.description == existing.config.description;
+        let bound = grounds.bound && !is_same_link;
         consumer_check::check_update(&existing.config, &config, bound)?;
         check_work_queue(&request.stream, &existing.name, &config, &stream.config, grounds)?;
     }

@@ -125,6 +125,11 @@ impl Server {
         }
     }
 
+    /// Whether a leaf subscribes to a subject.
+    pub fn has_leaf_for(&self, subject: &[u8]) -> bool {
+        self.leaves.iter().flat_map(|leaf| &leaf.subscriptions).any(|(to, _)| matches(to, subject))
+    }
+
     /// Routes a client's message: once to each leaf that subscribes, and to one leaf of each queue
     /// group.
     pub fn publish(&mut self, now: Time, message: &ClientMessage) {
