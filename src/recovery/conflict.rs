@@ -30,7 +30,9 @@ impl Replica {
             }
             _ => false,
         };
-        is_kept || written == LogPoint::default()
+        is_kept
+            || self.elections.share_one_after(&other.elections, written.index)
+            || written == LogPoint::default()
     }
 
     /// Whether its log cannot follow the leader of `other`.
@@ -197,5 +199,21 @@ mod tests {
         for (name, expected, change) in cases {
             assert_eq!(yields(change), expected, "{name}");
         }
+    }
+
+    /// A log whose last write is in a term without an id, and whose next term has this one.
+    fn idle_since_upgrade(id: u64) -> Replica {
+        let mut replica = Replica::default();
+        replica.provenance.written = LogPoint { term: Term::new(1), index: Index::new(7) };
+        let election = crate::wire::Election { term: Term::new(2), first: Index::new(8), id };
+        replica.elections.extend([election].into_iter());
+        replica
+    }
+
+    #[test]
+    fn a_shared_later_election_proves_a_write_whose_own_is_unknown() {
+        assert!(idle_since_upgrade(5).continues(&idle_since_upgrade(5)));
+        assert!(!idle_since_upgrade(5).continues(&idle_since_upgrade(6)));
+        assert!(!idle_since_upgrade(0).continues(&idle_since_upgrade(0)));
     }
 }

@@ -38,6 +38,9 @@ const STUCK: &str = "the group cannot elect a leader: start its missing \
 /// The same after a declared restore that no replica can continue by itself.
 const IN_DOUBT: &str = "the restored replicas may be of different histories, so the group \
     waits: run `jetwake rescue` to choose";
+/// The same for a restored group that could go on if its servers knew their assignments.
+const AWAITS_META: &str = "the restored group waits for the meta group, which has no leader: \
+    `jetwake rescue` shows why";
 
 /// The state of a census.
 #[derive(Debug)]
@@ -137,7 +140,11 @@ impl Census {
 
     /// The cause and the remedy, if the group is stuck.
     pub(super) fn why_stuck(&self) -> &'static str {
-        if self.verdict.is_some_and(|verdict| verdict.is_in_doubt) { IN_DOUBT } else { STUCK }
+        match self.verdict {
+            Some(verdict) if verdict.is_in_doubt => IN_DOUBT,
+            Some(verdict) if verdict.remedy == Some(Remedy::Restore) => AWAITS_META,
+            _ => STUCK,
+        }
     }
 
     pub(super) fn newest_incarnation(&self) -> Incarnation {

@@ -65,6 +65,11 @@ impl Elections {
         Some((self.0[at].id, self.0.get(at + 1).map(|next| next.first)))
     }
 
+    /// Whether both lists have an election that began after this record.
+    pub(crate) fn share_one_after(&self, other: &Self, index: Index) -> bool {
+        self.0.iter().any(|it| it.id != 0 && it.first > index && other.0.contains(it))
+    }
+
     /// Encloses an encoded peer state. An empty list adds nothing.
     pub(crate) fn around(&self, peer_state: &Bytes) -> Bytes {
         if self.is_empty() {
