@@ -53,9 +53,8 @@ fn plain_groups_repair_what_goes_bad_on_a_follower() {
     for (seed, rot) in (0..).zip(spoilt) {
         let mut cluster = busy(100 + seed, Setup::plain(3));
         follower_is_repaired(&mut cluster, rot);
-        // With a corrupt record, it reports again when it gives up the records after that one.
-        let reports = 1 + u64::from(matches!(rot, Rot::Record | Rot::Misdirected));
-        assert_eq!(cluster.coverage().get("members impaired"), reports, "{rot:?}");
+        // A second report would mean that it has given up the records after a corrupt one.
+        assert_eq!(cluster.coverage().get("members impaired"), 1, "{rot:?}");
         assert_eq!(cluster.coverage().get("members repaired"), 1, "{rot:?}");
     }
 }

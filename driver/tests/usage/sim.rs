@@ -153,7 +153,7 @@ fn a_cluster_may_settle_before_an_engine_notices_free_space() {
 #[test]
 fn a_group_that_is_damaged_before_its_first_election_is_rescued() {
     let words =
-        "--seed 8 --nodes 3 --minutes 0.0625 --disk engine --groups stream --faults rot,crash";
+        "--seed 33 --nodes 3 --minutes 0.0625 --disk engine --groups stream --faults rot,crash";
     let printed = sim(&Vec::from_iter(words.split(' '))).succeeds();
     let (_, missing) = printed.split_once("states not reached").expect("a short run");
     for state in ["files truncated", "groups rescued"] {

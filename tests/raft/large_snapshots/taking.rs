@@ -154,6 +154,7 @@ fn a_leader_reads_its_large_snapshot_for_a_follower() {
 fn a_small_checkpoint_lists_its_elections_although_the_other_members_are_silent() {
     let mut node = crate::common::member();
     node.elect(&["n2"]);
+    node.acknowledge("n2", node.status().term.get(), 1);
     node.propose("a");
     node.acknowledge("n2", node.status().term.get(), 2);
     let id = crate::large_snapshots::begin(&mut node);
