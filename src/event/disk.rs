@@ -282,6 +282,12 @@ impl StoreMark {
     pub(crate) fn begun(&self) -> Index {
         self.applied.plus(u64::from(self.entries > 0))
     }
+
+    /// Whether the applied records include those of a log that has reached this term. A store that has
+    /// copied a snapshot may be of a later history than the log beside it.
+    pub(crate) fn vouches_for(&self, term: Term) -> bool {
+        term >= self.term
+    }
 }
 
 /// The location and description of a disk fault.

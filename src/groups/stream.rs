@@ -142,13 +142,17 @@ impl Group {
     }
 
     /// Delays replacing the log with a snapshot until the stream's messages from that log are
-    /// durable.
+    /// durable. If the log has unread records, the snapshot's own messages must be.
     pub(super) fn sync_store_before_install(&mut self, context: &mut Context<'_>) {
-        if let (StateMachine::Stream(stream), Some(through)) =
-            (&mut self.machine, self.member.raft.awaits_store())
-            && stream.keeps(context, through)
-        {
-            self.member.raft.store_keeps(context, through);
+        let (StateMachine::Stream(stream), raft) = (&mut self.machine, &mut self.member.raft)
+        else {
+            return;
+        };
+        if let Some(through) = raft.awaits_store().filter(|it| stream.keeps(context, *it)) {
+            raft.store_keeps(context, through);
+        }
+        if raft.received().is_some_and(|(index, _)| stream.keeps(context, index)) {
+            raft.let_log_go(context);
         }
     }
 

@@ -176,7 +176,8 @@ impl Raft {
         self.put_snapshot(context, change, Snapshot::in_memory(snapshot), stored, origin);
     }
 
-    /// Submits the write that makes a snapshot current. A leader's snapshot also resets the log.
+    /// Submits the write that makes a snapshot current. A leader's snapshot also replaces the log,
+    /// apart from later records that are unread.
     fn put_snapshot(
         &mut self,
         context: &mut Context<'_>,
@@ -201,9 +202,11 @@ impl Raft {
         });
         let mut write = context.out.write(self.group, change);
         if origin == Origin::Leader {
-            // Queued after the snapshot: a crash between the two writes leaves both snapshot and
-            // log.
-            write = self.log.reset(position, context.out);
+            match self.recovery.tail_mut().is_some_and(|tail| tail.skip_through(position.index)) {
+                true => self.log.begin_after(position),
+                // Queued after the snapshot: a crash between the two writes leaves both snapshot and log.
+                false => write = self.log.reset(position, context.out),
+            }
             self.applies.set_dispatched(position.index);
             self.applies.expect_report(position.index);
             self.barrier.replaced(position.index);
@@ -235,6 +238,10 @@ impl Raft {
         let report = Report::Snapshot { index, installed: origin == Origin::Leader };
         context.out.report(self.group, report);
         if origin == Origin::Leader {
+            if self.recovery.tail().is_some() {
+                self.end_catchup(context.out);
+                self.read_tail(context);
+            }
             self.campaign_if_alone();
             return self.snapshots.schedule_restore(&mut self.applies);
         }

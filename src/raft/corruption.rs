@@ -2,13 +2,12 @@
 //!
 //! * A snapshot that is also in memory is written again.
 //! * Data that the state machine already has is replaced by a new snapshot.
-//! * Records that the state machine still needs are discarded, and recovered from the leader as
-//!   after a start (see `recovery`).
+//! * Records that the state machine still needs are repaired as at a start (see `log_repair`).
 
 use super::snapshot::Snapshot;
-use super::{Context, Load, Position, Raft, State, lend};
+use super::{Context, Load, Position, Raft, lend};
 use crate::command::LogChange;
-use crate::event::{Damage, Damaged};
+use crate::event::{Damage, Damaged, StoreMark};
 
 /// The failed catchups without a new snapshot after which a member stops campaigning.
 const MAX_BLOCKED: u8 = 3;
@@ -66,7 +65,7 @@ impl Raft {
             Load::Machine(first) if !self.membership.others().is_empty() => {
                 self.applies.set_loading(false);
                 if first == self.applies.dispatched().next() {
-                    self.discard_unapplied(context, damage);
+                    self.repair_unapplied(context, damage);
                 }
                 return true;
             }
@@ -82,19 +81,24 @@ impl Raft {
         true
     }
 
-    /// Ends the log at the last dispatched record. The later ones may have been acknowledged.
-    fn discard_unapplied(&mut self, context: &mut Context<'_>, damage: Damage) {
-        self.discard_tail(context);
+    /// Makes the durable records after the last dispatched one unread, and starts their repair.
+    fn repair_unapplied(&mut self, context: &mut Context<'_>, damage: Damage) {
         self.transfer_before_halt(context);
         self.terms.drop_unsent();
         self.loads.cancel(|load| matches!(load, Load::Catchup(_)));
-        self.recovery.lose_records(lend!(self, context), damage);
         self.recovery.set_intact_since(None);
-        if let State::Follower(_) = self.state {
-            self.end_catchup(context.out);
-        }
+        self.end_catchup(context.out);
         self.become_follower(context, None);
-        self.log.restore_commit(self.applies.dispatched());
-        self.truncate(context, self.applies.dispatched());
+        let Position { index: applied, term } = self.handed();
+        self.log.restore_commit(applied);
+        self.truncate(context, self.log.durable());
+        let last = self.recovery.stored_end(&self.log).index;
+        self.log.unread_after(applied);
+        self.revert_changes(applied);
+        let stored =
+            self.recovery.tail().map(|tail| tail.machine()).filter(|it| it.applied > applied);
+        let machine = stored.unwrap_or_else(|| StoreMark { applied, term, ..StoreMark::default() });
+        self.recovery.begin_log_repair(lend!(self, context), damage, last, machine);
+        self.read_tail(context);
     }
 }

@@ -228,14 +228,9 @@ impl Raft {
             self.sightings.note_claim();
             return Ok(());
         }
-        if let Some(tail) = self.recovery.tail_mut().filter(|_| self.mandate.policy.takes_census)
-            && tail.defers_leader(context.now, context.timers.heartbeat)
-        {
-            return Ok(());
-        }
         self.recovery.leader_found();
         self.sightings.has_followed = true;
-        self.discard_tail(context);
+        self.discard_useless_tail(context);
         if term > self.terms.current() {
             self.terms.adopt(context.out, term);
             self.become_follower(context, Some(leader));
@@ -256,7 +251,7 @@ impl Raft {
                 self.report_role(context.out, Role::Follower);
             }
         }
-        if !self.discard_log_without_snapshot(context, &entry) {
+        if self.keeps_tail(context, &entry) || !self.discard_log_without_snapshot(context, &entry) {
             return Ok(());
         }
         self.take_live(context, entry, payload.clone());
@@ -500,7 +495,8 @@ impl Raft {
             context.out.unsubscribe(&active.inbox);
         }
         let (Some(leader), Some(reply)) = (follower.leader, follower.reply.clone()) else { return };
-        let last = self.log.last();
+        let last = self.recovery.tail().and_then(|tail| tail.catchup_start(view!(self)));
+        let last = last.unwrap_or_else(|| self.log.last());
         let inbox = match self.form {
             StateForm::InParts => subject::inboxes::raft_catchup_in_parts(context.random),
             StateForm::Whole(_) => subject::inboxes::raft_catchup(context.random),
@@ -628,6 +624,10 @@ impl Raft {
             return Ok(());
         }
         catchup.heard(context, reply.clone());
+        if self.recovery.tail().is_some() && !is_snapshot(&entry) {
+            self.repair_from_catchup(context, &entry, payload);
+            return Ok(());
+        }
         let env = lend!(self, context);
         if !catchup.arrivals.admit(env, &entry, Part { reply, payload: payload.clone() }) {
             return Ok(());

@@ -44,9 +44,12 @@ impl Raft {
         self.end_checkpoint(context.out, &SnapshotRefusal::Replaced { index });
         let received =
             Received { peers, snapshot: InlineSnapshot { position, peer_state, data: data.data } };
-        match self.barrier.applies_first() {
-            true => self.snapshots.hold(received),
-            false => self.replace_log(context, received),
+        if self.barrier.applies_first() {
+            self.snapshots.hold(received);
+        } else if self.barrier.has_separate_store() && self.recovery.tail().is_some() {
+            self.copy_before_install(context, received);
+        } else {
+            self.replace_log(context, received);
         }
         Ok(())
     }
@@ -90,8 +93,7 @@ impl Raft {
         Some((snapshot.position.index, &snapshot.data))
     }
 
-    /// Replaces the log, once the state machine has removed the items that the leader's snapshot
-    /// does not name.
+    /// Replaces the log, once the state machine has applied the leader's snapshot.
     pub(crate) fn let_log_go(&mut self, context: &mut Context<'_>) {
         if let (Some(received), State::Follower(_)) = (self.snapshots.take_held(), &self.state) {
             self.replace_log(context, received);

@@ -102,6 +102,9 @@ impl Raft {
             }
             (Some(load @ (Load::Tail(_) | Load::TailEnd | Load::TailCheck(_))), Some(damage)) => {
                 self.recovery.tail_load_failed(lend!(self, context), load, damage);
+                if let Load::Tail(_) = load {
+                    self.ask_leader_for_record(context);
+                }
             }
             (Some(Load::Readback), _) => {
                 self.perform(context, Some(Effect::Unreadable(format!("{failure}"))));

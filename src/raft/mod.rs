@@ -41,6 +41,7 @@ mod injected;
 mod install;
 pub(crate) mod invariants;
 mod leader;
+mod leader_repair;
 mod loaded;
 mod loads;
 mod log;

@@ -31,6 +31,11 @@ impl Raft {
         }
     }
 
+    /// Whether the disk has records after this one, without a gap in their indexes.
+    pub(crate) fn has_records_after(&self, index: Index) -> bool {
+        (self.log.base().index..self.recovery.stored_end(&self.log).index).contains(&index)
+    }
+
     /// Whether this member may vote, campaign and acknowledge.
     pub(crate) const fn is_intact(&self) -> bool {
         self.recovery.is_intact()

@@ -21,6 +21,7 @@ impl Raft {
         if self.recovery.tail().is_some() {
             // A vote that waits for the disk must not follow the record of the loss.
             self.terms.drop_unsent();
+            self.end_catchup(context.out);
             self.recovery.discard_tail(lend!(self, context), self.mandate.policy.takes_census);
         }
     }
@@ -39,6 +40,7 @@ impl Raft {
             .filter(|anchor| anchor.index.next() == first);
         let Some(tail) = self.recovery.tail_mut() else { return };
         tail.await_record(lend!(self, context), anchor);
+        self.ask_leader_for_record(context);
     }
 
     /// Handles a member's response to a record request. Several members may respond to each.
@@ -75,20 +77,25 @@ impl Raft {
         let Some(record) = self.recovery.skip_record(lend!(self, context), is_stream) else {
             return false;
         };
+        self.snapshots.drop_held();
         self.replace_record(context, &record);
         // The later records may depend on the lost one, so no other member could apply them.
         self.corrupt_through = Some(end);
         true
     }
 
-    fn replace_record(&mut self, context: &mut Context<'_>, record: &Bytes) {
+    /// Keeps a record in memory in place of the corrupt one, if there is room, and reads on.
+    pub(super) fn replace_record(&mut self, context: &mut Context<'_>, record: &Bytes) {
         let max = if self.mandate.company == Company::Nobody {
             u64::MAX
         } else {
             context.limits.log_cache.get()
         };
-        let fits = self.recovery.tail_mut().is_some_and(|tail| tail.reserve(record, max));
-        if fits && self.replay_tail(context, record) {
+        let Some(tail) = self.recovery.tail_mut() else { return };
+        if !tail.reserve(lend!(self, context), record, max) {
+            // A snapshot frees the replacements that are committed.
+            self.corrupt_through = Some(self.log.commit());
+        } else if self.replay_tail(context, record) {
             self.log.replace_last(record.clone());
             self.corrupt_through = Some(self.log.last().index);
             self.read_tail(context);
@@ -98,8 +105,8 @@ impl Raft {
     /// Adds the next record to the log, as a start does. Returns false if it does not belong there.
     fn replay_tail(&mut self, context: &mut Context<'_>, record: &Bytes) -> bool {
         let index = self.log.last().index.next();
-        let admitted = self.recovery.tail_mut().and_then(|tail| tail.admit(&self.log, record));
-        let Some((commit, entry)) = admitted else { return false };
+        let Some(tail) = self.recovery.tail_mut() else { return false };
+        let Some((commit, entry)) = tail.admit(lend!(self, context), record) else { return false };
         // A change may depend on one in a record that a member without peers has skipped.
         if let Err(error) = self.replay_change(index, &entry, context.limits)
             && self.mandate.company != Company::Nobody

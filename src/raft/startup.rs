@@ -469,8 +469,10 @@ impl Raft {
     fn opened(&mut self, context: &mut Context<'_>) {
         let State::Startup(startup) = &self.state else { return };
         // The store may have applied records that the log has lost; the leader sends them again.
-        let [applied, begun] = [startup.machine.applied, startup.machine.begun()]
-            .map(|index| index.min(self.log.last().index));
+        let last = self.log.last();
+        let shared = if startup.machine.vouches_for(last.term) { last } else { self.log.base() };
+        let [applied, begun] =
+            [startup.machine.applied, startup.machine.begun()].map(|index| index.min(shared.index));
         if let Some(covered) = self.snapshots.covered() {
             if !startup.skips_covered {
                 self.start_log_after(context, covered);

@@ -82,6 +82,10 @@ impl Member {
                     replica.condition = Condition::Busy;
                 }
                 let applied = stream.position;
+                if let Some(held) = &mut replica.stream {
+                    // A survivor would take the messages from its log.
+                    held.catches_up &= !self.raft.has_records_after(applied.index);
+                }
                 replica.gap.take_if(|gap| *gap <= applied.index);
                 replica.commit = replica.commit.max(applied.index);
                 if applied.index > replica.last_index {

@@ -641,7 +641,7 @@ impl Stream {
             self.notices.extend((!is_sole).then(|| Notice::StoreDamaged(lost.damage.clone())));
             self.with_restore(context, |restore, turn| restore.handle_lost(turn, lost));
             if is_sole && self.sole.is_none() {
-                self.do_without_peers(context, &[]);
+                self.do_without_peers(context, &[], false);
             }
             return;
         }

@@ -82,7 +82,13 @@ impl Stream {
     }
 
     /// Ends a wait for messages or records that no member will send. Returns whether there was one.
-    pub(crate) fn do_without_peers(&mut self, context: &mut Context<'_>, donors: &[Donor]) -> bool {
+    /// `has_records` is whether the log goes on after the last applied record.
+    pub(crate) fn do_without_peers(
+        &mut self,
+        context: &mut Context<'_>,
+        donors: &[Donor],
+        has_records: bool,
+    ) -> bool {
         let is_between_records = self.is_between_records();
         let turn = &mut Turn { context, contents: &mut self.contents, peers: &self.peers };
         match &mut self.phase {
@@ -97,7 +103,7 @@ impl Stream {
                 }
             },
             Phase::CatchingUp(follower) => {
-                let Some(lost) = follower.give_up(turn) else { return false };
+                let Some(lost) = follower.give_up(turn, has_records) else { return false };
                 self.lost_in_rescue = self.lost_in_rescue.and(Some(true));
                 self.notices.extend((lost.first <= lost.last).then(|| not_served(&lost)));
                 self.notices.push_back(Notice::Renewing);

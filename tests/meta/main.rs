@@ -44,6 +44,7 @@ mod schedules;
 mod service;
 mod shards;
 mod shared;
+mod slow_elections;
 mod small_cases;
 mod sourcing;
 mod stalls;

@@ -1,11 +1,12 @@
 //! Groups that have lost replicas: those that go on by themselves, and those that need a rescue.
 
 mod consent;
+mod corrupt_records;
 mod readers;
 
 use jetwake::command::{Command, LogChange};
 use jetwake::event::{Event, Impairment, Loss, RecoveryStatus, Request, TermAndVote};
-use jetwake::ids::{ByteCount, GroupId, GroupName, PeerId, WriteId};
+use jetwake::ids::{ByteCount, GroupId, GroupName, Index, PeerId, WriteId};
 use jetwake::status::Health;
 use jetwake::subject::append_entry;
 use jetwake::time::Duration;

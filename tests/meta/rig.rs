@@ -7,10 +7,12 @@ mod steps;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use jetwake::command::{Answer, ClientCommand, Command, PageOperation, Report, Role, StoreChange};
+use jetwake::command::{
+    Answer, ClientCommand, Command, LogChange, PageOperation, Report, Role, StoreChange,
+};
 use jetwake::config::{GroupKind, MetaConfig};
 use jetwake::event::{AsideCopy, ConsumerAction, Damage, Event, Failure, LostMessages, Request};
-use jetwake::ids::{ByteCount, GroupId, GroupName, RequestId};
+use jetwake::ids::{ByteCount, GroupId, GroupName, Index, RequestId};
 use jetwake::internals::cluster::{Resources, Server};
 use jetwake::internals::wire::control::{Channel, Control};
 use jetwake::limits::Limits;
@@ -66,6 +68,8 @@ pub(crate) struct Rig {
     pub(crate) unreadable: Option<usize>,
     /// A server whose stores cannot read message 1 until it is repaired.
     pub(crate) corrupt: Option<usize>,
+    /// A record that a server cannot read from a group's log, until it writes that record again.
+    pub(crate) corrupt_record: Option<(usize, GroupName, Index)>,
     /// A server that dies, and the number of commands that it performs first.
     pub(crate) dies: Option<(usize, usize)>,
     /// Reports that a group has halted or refused something.
@@ -206,7 +210,7 @@ impl Hooks for Rig {
             }
             _ => {}
         }
-        Some(command)
+        servers.hide_corrupt_record(at, command)
     }
 
     fn perform(servers: &mut Servers, at: usize, command: Command) {
@@ -291,6 +295,33 @@ impl Rig {
             }
             _ => {}
         }
+    }
+}
+
+impl Servers {
+    /// Ends a load before the corrupt record, or fails it.
+    fn hide_corrupt_record(&mut self, at: usize, mut command: Command) -> Option<Command> {
+        let Some((_, name, corrupt)) = self.corrupt_record.clone().filter(|it| it.0 == at) else {
+            return Some(command);
+        };
+        let is_hit = |group: &GroupId| self.groups[at].open.get(group) == Some(&name);
+        match &mut command {
+            Command::Load { id, group, first, .. } if is_hit(group) && *first == corrupt => {
+                let damage = Damage { file: "log".into(), offset: None, what: "corrupt".into() };
+                self.queue(at, Event::LoadFailed { load: *id, failure: Failure::Damaged(damage) });
+                return None;
+            }
+            Command::Load { group, first, last, .. } if is_hit(group) && *first < corrupt => {
+                *last = corrupt.previous().min(*last);
+            }
+            Command::Write { group, change: LogChange::Append { index, .. }, .. }
+                if is_hit(group) && *index == corrupt =>
+            {
+                self.corrupt_record = None;
+            }
+            _ => {}
+        }
+        Some(command)
     }
 }
 

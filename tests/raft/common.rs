@@ -38,11 +38,10 @@ pub(crate) fn plain_member(members: &[&str]) -> Lone {
     member_of(members, GroupKind::Plain)
 }
 
-/// Lets the time pass in which a member with a corrupt record does not follow the leader with this `heartbeat`.
+/// Lets the time pass in which a member with a corrupt record believes no leader, and sends it this `heartbeat`.
 pub(crate) fn wait_out_doubts(node: &mut Lone, heartbeat: &Append) {
     node.wait(node.config().timers.heartbeat / 4);
     node.hear(heartbeat);
-    node.wait(node.config().timers.heartbeat * 2);
 }
 
 /// A member with an empty disk.

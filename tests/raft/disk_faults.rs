@@ -9,7 +9,9 @@ use jetwake::wire::{EntryKind, StreamMessageView, VoteRequest};
 use jetwake_sim::internals::lone::{Append, Lone, LoneDisk, config};
 use jetwake_sim::internals::setup::stream;
 
-use crate::common::{MEMBERS, member, member_of, member_without_cache, release_loads};
+use crate::common::{
+    MEMBERS, member, member_of, member_without_cache, release_loads, wait_out_doubts,
+};
 use crate::damage::record_of_term_4;
 
 const TEXTS: [&str; 3] = ["one", "two", "three"];
@@ -40,15 +42,14 @@ fn a_corrupt_unapplied_record_is_recovered_from_the_leader() {
     let mut node = follower();
     node.disk.spoil_record(2);
     node.hear(&heartbeat(3, 3));
-    assert!(node.disk.durable_log().is_impaired());
+    assert!(matches!(node.status().standing, RecoveryStatus::Impaired(_)));
     assert_eq!(node.applied_texts(), ["one"]);
     node.sent();
-    node.hear(&heartbeat(3, 3));
-    node.feed(&record_of_term_4(2).led_in(4));
+    wait_out_doubts(&mut node, &heartbeat(3, 3));
     node.hear(&heartbeat(2, 2));
-    assert_eq!(node.acks(), [], "it acknowledged more than it has now");
+    assert_eq!(node.acks(), [], "it acknowledged more than it can read");
     node.feed(&record_of_term_4(3).led_in(4));
-    node.feed(&heartbeat(3, 3).led_in(4));
+    node.feed(&record_of_term_4(2).led_in(4));
     node.hear(&heartbeat(3, 3));
     assert_eq!(node.status().standing, RecoveryStatus::Whole);
     assert_eq!(node.acks().last(), Some(&(4, 3)));

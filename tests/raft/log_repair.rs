@@ -55,6 +55,8 @@ fn exchange(one: &mut Lone, two: &mut Lone) {
                 Message::Other(payload) => payload,
                 Message::Append(entry) => entry.to_bytes(),
                 Message::VoteRequest(request) if request.term.get() == 0 => continue,
+                // A request to the leader, which is neither of the two.
+                Message::AppendResponse(response) if !response.success => continue,
                 other => panic!("unexpected {other:?}"),
             };
             if to.listens(&sent.subject) {
@@ -139,24 +141,133 @@ fn a_leader_costs_no_records_after_a_corrupt_one_that_another_member_supplies() 
     assert!(is_intact(&node));
 }
 
+/// The end of the log that the node has named in its last request for a catchup.
+fn requested(node: &mut Lone) -> Option<(u64, u64)> {
+    node.responses().pop().filter(|it| !it.success).map(|it| (it.term.get(), it.index.get()))
+}
+
+fn heartbeat() -> Append {
+    Append::by("n3", 4).after(4, 6).commit(6)
+}
+
+fn snapshot(term: u64, index: u64) -> Append {
+    let entry = Append::by("n3", term).after(term, index).commit(index).led_in(term);
+    entry.snapshot("state", &["n1", "n2", "n3"])
+}
+
 #[test]
-fn a_leader_replaces_the_records_from_a_corrupt_one_on() {
-    let mut node = first(&[5]);
-    let heartbeat = Append::by("n3", 4).after(4, 6).commit(6);
-    wait_out_doubts(&mut node, &heartbeat);
-    node.hear(&heartbeat);
-    assert!(node.disk.durable_log().is_impaired());
-    assert_eq!((node.disk.durable_log().last(), node.acks()), (Index::new(4), vec![]));
-    (4..6).for_each(|at| node.feed(&record(at, 4).led_in(4)));
-    node.feed(&heartbeat.led_in(4));
+fn a_silent_leader_costs_no_records_after_a_corrupt_one() {
+    let mut node = first(&[3]);
+    for _ in 0..30 {
+        node.wait(node.config().timers.heartbeat);
+        node.hear(&heartbeat());
+    }
+    assert_eq!((node.disk.durable_log().last(), node.acks()), (Index::new(6), vec![]));
+}
+
+#[test]
+fn a_leader_that_has_the_anchor_supplies_the_corrupt_records_in_a_catchup() {
+    let mut node = first(&[2, 3]);
+    wait_out_doubts(&mut node, &heartbeat());
+    assert_eq!(requested(&mut node), Some((4, 3)));
+    // Nothing shows yet that this is the lost record.
+    node.feed(&record(1, 4).led_in(4));
+    assert_eq!(node.status().last.index.get(), 1);
+    node.feed(&record(3, 4).led_in(4));
+    for at in [1, 2] {
+        assert_eq!(requested(&mut node), Some((4, at)));
+        node.feed(&record(at, 4).led_in(4));
+    }
+    assert!(is_intact(&node) && !node.disk.durable_log().is_impaired());
+    node.hear(&heartbeat());
+    assert_eq!((node.acks(), node.applied_texts()), (vec![(4, 6)], TEXTS.map(String::from).into()));
+}
+
+#[test]
+fn a_leader_that_lacks_the_anchor_replaces_the_records_from_the_corrupt_one_on() {
+    let live = Append::by("n2", 5).after(5, 9).commit(9);
+    // Another record in its place, one of an older term after it, and a log that ends before it.
+    for (term, index) in [(5, 3), (3, 4), (4, 2)] {
+        let mut node = first(&[2, 3]);
+        wait_out_doubts(&mut node, &live);
+        assert_eq!(node.disk.durable_log().last(), Index::new(6));
+        node.feed(&Append::by("n2", 5).after(term, index).led_in(5));
+        assert!(node.disk.durable_log().is_impaired());
+        assert_eq!((node.disk.durable_log().last(), node.acks()), (Index::new(1), vec![]));
+        node.hear(&live);
+        assert_eq!(requested(&mut node), Some((4, 1)));
+    }
+}
+
+#[test]
+fn a_snapshot_replaces_only_the_records_that_it_covers() {
+    for (index, kept) in [(4, &TEXTS[4..]), (6, &[]), (8, &[])] {
+        let mut node = first(&[2]);
+        wait_out_doubts(&mut node, &heartbeat());
+        node.feed(&snapshot(4, index));
+        for _ in 0..2 {
+            assert!(is_intact(&node), "{:?}", node.status().repair);
+            assert_eq!(node.log().into_iter().map(|it| it.1).collect::<Vec<_>>(), kept);
+            assert_eq!(node.status().last.index.get(), index.max(6));
+            node.node().check_invariants().unwrap();
+            restart(&mut node, |_| {});
+        }
+    }
+}
+
+#[test]
+fn the_records_of_another_history_do_not_follow_a_snapshot() {
+    let live = Append::by("n3", 5).after(5, 9).commit(9);
+    for (corrupt, restarts) in [(&[2][..], false), (&[2], true), (&[2, 5], false), (&[2, 5], true)]
+    {
+        let mut node = first(corrupt);
+        wait_out_doubts(&mut node, &live);
+        node.feed(&snapshot(5, 4));
+        if restarts {
+            restart(&mut node, |_| {});
+        }
+        wait_out_doubts(&mut node, &live);
+        node.feed(&Append::by("n3", 5).after(5, 5).led_in(5));
+        node.hear(&live);
+        assert_eq!((requested(&mut node), node.log()), (Some((5, 4)), vec![]));
+        node.node().check_invariants().unwrap();
+    }
+}
+
+#[test]
+fn a_snapshot_makes_room_for_more_replacements_than_the_memory_holds() {
+    let (mut node, mut other) = (first(&[1, 2, 3, 4, 5]), member(["n2", "n1", "n3"], 4, &[]));
+    exchange(&mut node, &mut other);
+    assert!(!is_intact(&node));
+    node.take_snapshot(node.status().processed.get(), "state");
+    exchange(&mut node, &mut other);
+    assert!(is_intact(&node), "{:?}", node.status().repair);
+}
+
+#[test]
+fn a_running_member_keeps_the_records_after_one_that_it_cannot_apply() {
+    let mut node = member(["n1", "n2", "n3"], 4, &[]);
+    let later = |at| Append::by("n3", 4).after(4, at).commit(6).entry("later");
+    (6..16).for_each(|at| node.hear(&later(at)));
+    node.disk.spoil_record(8);
+    node.hear(&Append::by("n3", 4).after(4, 16).commit(16));
+    assert!(!is_intact(&node));
+    assert_eq!(node.disk.durable_log().last(), Index::new(16));
+    node.ask_vote("n2", 5, 4, 15);
+    assert_eq!(node.votes().pop().map(|vote| vote.granted), Some(false));
+    let live = Append::by("n3", 6).after(4, 16).commit(16);
+    wait_out_doubts(&mut node, &live);
+    node.feed(&later(8).led_in(6));
+    node.feed(&later(7).led_in(6));
+    node.hear(&live);
     assert!(is_intact(&node));
-    assert_eq!(node.applied_texts(), TEXTS);
+    assert_eq!(node.applied_texts().len(), 16);
 }
 
 #[test]
 fn a_vote_that_waits_for_the_disk_is_dropped_when_the_log_is_truncated() {
-    let mut node = first(&[5]);
-    wait_out_doubts(&mut node, &Append::by("n3", 4).after(4, 6));
+    let mut node = first(&[6]);
+    node.wait(node.config().timers.heartbeat);
     node.hold_writes();
     node.ask_vote("n2", 5, 4, 6);
     node.hear(&Append::by("n2", 5).after(4, 6));

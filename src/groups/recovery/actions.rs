@@ -146,8 +146,9 @@ fn salvage_messages(group: &mut Group, context: &mut Context<'_>) -> bool {
         member.raft.note_damage(context, missing_replica());
     }
     let donors = || member.census().map(donors).unwrap_or_default();
+    let has_records = member.raft.has_records_after(stream.applied());
     member.phase().is_salvaging() && stream.rescan_if_requested(context)
-        || may_ask && stream.is_sole() && stream.do_without_peers(context, &donors())
+        || may_ask && stream.is_sole() && stream.do_without_peers(context, &donors(), has_records)
 }
 
 fn rebase(Group { member, machine, .. }: &mut Group, context: &mut Context<'_>) -> bool {

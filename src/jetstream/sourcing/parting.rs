@@ -107,6 +107,12 @@ pub(super) fn retreat(mirror: &StreamIndex, upper: Option<Sequence>, parting: Pa
 }
 
 /// Takes a link back to where its origin has left it. A mirror does what `decide` says, and returns that.
+///
+/// | reader | from the last message that both have, it |
+/// |---|---|
+/// | source | copies again, and keeps what it has. |
+/// | mirror | sets its later messages aside, and copies the origin's. |
+/// | consumer (`Rewind::go_back`) | delivers again, or from its first unacknowledged message if that is earlier. |
 pub(super) fn follow_parting(
     groups: &mut Groups,
     group: GroupId,

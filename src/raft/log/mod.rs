@@ -179,6 +179,10 @@ impl Log {
         self.replaced.get(&index)
     }
 
+    pub(crate) fn replaced_bytes(&self) -> u64 {
+        self.replaced.values().map(|record| record.len() as u64).sum()
+    }
+
     fn note(&mut self, term: Term, record: &Bytes) {
         let index = self.last.next();
         if self.last().term != term || self.terms.is_empty() {
@@ -211,6 +215,18 @@ impl Log {
             return;
         }
         out.write(self.group, LogChange::Truncate { last });
+        self.forget_after(last);
+        inject_bug!(out, CacheOutlivesTruncation, { return });
+        self.uncache_after(last);
+    }
+
+    /// Like [`truncate`](Self::truncate), but leaves the disk as it is.
+    pub(crate) fn unread_after(&mut self, last: Index) {
+        self.forget_after(last);
+        self.uncache_after(last);
+    }
+
+    fn forget_after(&mut self, last: Index) {
         while self.terms.pop_back_if(|run| run.first > last).is_some() {}
         while self.writing.pop_back_if(|(_, index)| *index > last).is_some() {}
         self.sizes.truncate(last);
@@ -218,7 +234,9 @@ impl Log {
         self.last = last;
         self.writes.truncate(self.last());
         self.durable = self.durable.min(last);
-        inject_bug!(out, CacheOutlivesTruncation, { return });
+    }
+
+    fn uncache_after(&mut self, last: Index) {
         self.cache.truncate(last);
         self.loaded.truncate(last);
     }
@@ -249,9 +267,13 @@ impl Log {
 
     /// Removes every record. The log continues after `base`, which is committed.
     pub(crate) fn reset(&mut self, base: Position, out: &mut Outbox) -> WriteId {
-        let id = out.write(self.group, LogChange::Reset { last: base.index });
+        self.begin_after(base);
+        out.write(self.group, LogChange::Reset { last: base.index })
+    }
+
+    /// Like [`reset`](Self::reset), but leaves the disk as it is.
+    pub(crate) fn begin_after(&mut self, base: Position) {
         *self = Self { commit: base.index, ..Self::new(self.group, base, self.cache.max_bytes) };
-        id
     }
 
     /// Marks every write up to `through` as durable.

@@ -1,4 +1,4 @@
-//! Repair of corrupt records that a start finds in the log, without a leader.
+//! Repair of corrupt records in the log. It needs no leader.
 //!
 //! The member keeps the records after the corrupt one on its disk. It requests the corrupt record
 //! from any member whose log has the same *anchor*: a position at or after that record, which the
@@ -6,25 +6,23 @@
 //! that was lost. The member holds it in memory until a snapshot covers it, and reads on.
 //!
 //! Invariant: until the whole log is read, the member neither campaigns nor acknowledges, and it
-//! votes by the end of the log on its disk. Nothing is written, so a crash restarts the repair. If
-//! a leader makes contact and no member supplies the record, the member discards the unread records
-//! and recovers them from that leader (see `recovery`).
+//! votes by the end of the log on its disk. No record is written, so a crash restarts the repair.
+//! `leader_repair` has the steps for a record that no member supplies.
 
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::{format, vec};
+use core::cmp::Ordering;
 
 use bytes::Bytes;
 
 use super::{IntactSince, Recovery, RecoveryState};
-use crate::command::Report;
+use crate::command::{LogChange, Report};
 use crate::event::{Damage, Damaged, Impairment, Loss, StoreMark};
-use crate::ids::{ByteCount, Index, LoadId, PeerId, Term};
-use crate::internal::outbox::Outbox;
-use crate::internal::sorted::SortedMap;
-use crate::raft::{DropReason, Env, Load, Loads, Log, Position, View, check_identity, send_to};
+use crate::ids::{ByteCount, Index, LoadId, Term};
+use crate::raft::{Env, Load, Loads, Log, Position, View};
 use crate::subject::{self, Subject};
-use crate::time::{Duration, Time};
+use crate::time::Time;
 use crate::wire::control::recovery::Replica;
 use crate::wire::{AppendEntry, AppendEntryBuilder, EntryKind, Op, RecordRequest};
 
@@ -44,13 +42,17 @@ pub(crate) struct UnreadTail {
     machine: StoreMark,
     /// The position that identifies the corrupt records up to it.
     anchor: Option<Position>,
-    /// Bytes of the corrupt records that were replaced in memory.
+    /// The term whose leader has shown that its log has the anchor.
+    anchor_shown_in: Option<Term>,
+    /// An upper limit on the bytes of the corrupt records that were replaced in memory.
     replaced: u64,
+    /// The time since which that memory is used up.
+    full_since: Option<Time>,
+    /// Whether the unread records are known to continue the log. Those after a leader's snapshot are not.
+    is_joined: bool,
     /// Whether a record that the store lacks was skipped, and no message has followed it.
     hides_sequences: bool,
     step: Step,
-    /// The time from which a leader's contact ends the wait for the missing record.
-    yields_at: Option<Time>,
     inbox: Subject,
     loads: Loads,
 }
@@ -61,10 +63,20 @@ enum Step {
     Loading,
     /// The next record is corrupt. It is requested again at this time, if it has an anchor.
     Missing { retry_at: Time },
-    /// The next record is corrupt, and the memory for replacements is used up.
-    Full,
-    /// Only a leader can repair the log.
+    /// The next record is corrupt, and the store copies the messages of a snapshot that covers it.
+    Copying,
+    /// The next record does not continue the log.
     Stuck,
+}
+
+/// What a leader's message shows about the anchor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Evidence {
+    /// The leader's log has it, and so the corrupt records before it.
+    Shared,
+    /// The leader's log lacks it, so no record after it was committed.
+    Contradicted,
+    Inconclusive,
 }
 
 /// Whether a record of a stream has a message, whose sequence shows how many came before it.
@@ -139,16 +151,68 @@ impl UnreadTail {
     }
 
     pub(crate) fn await_record(&mut self, env: &mut Env<'_>, anchor: Option<Position>) {
+        self.anchor_shown_in = self.anchor_shown_in.filter(|_| anchor == self.anchor);
         (self.anchor, self.step) = (anchor, Step::Missing { retry_at: env.now });
-        self.yields_at = None;
         self.request_record(env);
     }
 
-    /// Notes a leader's contact. Returns whether the repair goes on, which keeps the unread records in case
-    /// that leader fails. A missing record gets two heartbeats.
-    pub(crate) fn defers_leader(&mut self, now: Time, heartbeat: Duration) -> bool {
-        self.step == Step::Loading
-            || self.deadline().is_some() && now < *self.yields_at.get_or_insert(now + heartbeat * 2)
+    /// Whether there are readable records to keep, and a way to reach them. Replacements that have used up
+    /// their memory wait for a snapshot, which a state machine may be unable to take.
+    pub(crate) fn is_worth_keeping(&self, env: &Env<'_>) -> bool {
+        let has_waited = |since| env.now.since(since) >= env.timers.lost_quorum;
+        match self.step {
+            Step::Loading | Step::Copying => true,
+            Step::Missing { .. } => {
+                self.anchor.is_some() && !self.full_since.is_some_and(has_waited)
+            }
+            Step::Stuck => false,
+        }
+    }
+
+    /// The record after which the leader's records are of use, if one is missing. Those after the anchor
+    /// show whether the leader has it.
+    pub(crate) fn catchup_start(&self, view: &View<'_>) -> Option<Position> {
+        self.deadline()?;
+        self.anchor.map(|anchor| if self.trusts(view.term) { view.log.last() } else { anchor })
+    }
+
+    /// Whether the records of this term's leader are the corrupt ones.
+    pub(crate) fn trusts(&self, term: Term) -> bool {
+        self.anchor_shown_in == Some(term)
+    }
+
+    /// Compares the anchor with a record of the leader of `term`, which `is_last` if its log ends there.
+    pub(crate) fn compare(&mut self, term: Term, record: Position, is_last: bool) -> Evidence {
+        let Some(anchor) = self.anchor.filter(|_| self.deadline().is_some()) else {
+            return Evidence::Inconclusive;
+        };
+        if record == anchor {
+            self.anchor_shown_in = Some(term);
+            return Evidence::Shared;
+        }
+        let is_contradicted = match record.index.cmp(&anchor.index) {
+            Ordering::Less => is_last || record.term > anchor.term,
+            Ordering::Equal => true,
+            Ordering::Greater => record.term < anchor.term,
+        };
+        if is_contradicted { Evidence::Contradicted } else { Evidence::Inconclusive }
+    }
+
+    /// Ends the requests for the missing record, because the store copies a snapshot that covers it.
+    pub(crate) const fn await_copy(&mut self) {
+        self.step = Step::Copying;
+    }
+
+    /// Passes over the records that a leader's snapshot covers. Returns whether there are later ones.
+    pub(crate) fn skip_through(&mut self, covered: Index) -> bool {
+        self.loads.cancel(|load| *load != Load::TailEnd);
+        (self.step, self.is_joined, self.full_since) = (Step::Loading, false, None);
+        self.end.index > covered
+    }
+
+    /// The progress of the state machine's store when the repair began.
+    pub(crate) const fn machine(&self) -> StoreMark {
+        self.machine
     }
 
     /// Requests the missing record from every other member, if a request is due.
@@ -179,24 +243,38 @@ impl UnreadTail {
     }
 
     /// Accounts for a replacement in memory. Returns false if those before it exceed `max` bytes.
-    pub(crate) fn reserve(&mut self, record: &Bytes, max: u64) -> bool {
+    pub(crate) fn reserve(&mut self, env: &Env<'_>, record: &Bytes, max: u64) -> bool {
+        if self.replaced > max {
+            self.replaced = env.view.log.replaced_bytes();
+        }
         let fits = self.replaced <= max;
         match fits {
-            true => self.replaced += record.len() as u64,
-            false => self.step = Step::Full,
+            true => (self.replaced, self.full_since) = (self.replaced + record.len() as u64, None),
+            false => _ = self.full_since.get_or_insert(env.now),
         }
         fits
     }
 
     /// Decodes the log's next record, and returns it with the last index known to be committed.
     /// If it does not belong there, only a leader can repair the log.
-    pub(crate) fn admit(&mut self, log: &Log, record: &Bytes) -> Option<(Index, AppendEntry)> {
-        let entry = AppendEntry::decode(record).ok().filter(|entry| log.is_continued_by(entry));
-        if entry.is_none() {
+    pub(crate) fn admit(
+        &mut self,
+        env: &mut Env<'_>,
+        record: &Bytes,
+    ) -> Option<(Index, AppendEntry)> {
+        let log = env.view.log;
+        let Some(entry) = AppendEntry::decode(record).ok().filter(|it| log.is_continued_by(it))
+        else {
             self.step = Step::Stuck;
+            return None;
+        };
+        if !core::mem::replace(&mut self.is_joined, true) {
+            env.out.write(env.view.group, LogChange::Compact { through: log.base().index });
         }
-        self.hides_sequences = self.hides_sequences && !entry.as_ref().is_some_and(has_message);
-        entry.map(|entry| (self.machine.begun().max(entry.commit), entry))
+        self.hides_sequences = self.hides_sequences && !has_message(&entry);
+        let begun =
+            if self.machine.vouches_for(entry.term) { self.machine.begun() } else { Index::ZERO };
+        Some((begun.max(entry.commit), entry))
     }
 
     pub(crate) fn is_stuck(&self) -> bool {
@@ -211,6 +289,11 @@ impl UnreadTail {
                 format!("record {index} is corrupt, and the group has no other member")
             }
             Some(_) => format!("requesting the corrupt record {index} from the other members"),
+            None if self.step == Step::Copying => {
+                format!(
+                    "copying the messages of a snapshot that replaces the corrupt record {index}"
+                )
+            }
             None if self.step == Step::Loading => format!("reading the log from record {index}"),
             None => "waiting for a leader to recover records from".into(),
         }
@@ -241,6 +324,7 @@ impl Recovery {
         let end = Position { index: last, term: env.view.promised.max(env.view.log.last().term) };
         let end =
             if machine.applied == last { Position { term: machine.term, ..end } } else { end };
+        self.tail.take().into_iter().for_each(|before| env.out.unsubscribe(&before.inbox));
         let inbox = subject::inboxes::raft_reply(env.random);
         env.out.subscribe(env.view.group, inbox.clone());
         let mut loads = Loads::default();
@@ -253,10 +337,12 @@ impl Recovery {
             commit: machine.begun(),
             needed: Index::ZERO,
             anchor: None,
+            anchor_shown_in: None,
             replaced: 0,
+            full_since: None,
+            is_joined: true,
             hides_sequences: false,
             step: Step::Loading,
-            yields_at: None,
             inbox,
             loads,
         }));
@@ -298,15 +384,25 @@ impl Recovery {
         env.out.unsubscribe(&tail.inbox);
         self.found.retain(|found| *found != tail.damage);
         self.lose_records(env, tail.damage);
-        env.view.log.end_here(env.out);
+        match tail.is_joined {
+            true => env.view.log.end_here(env.out),
+            // The records that the snapshot covers may be of another history.
+            false => {
+                _ = env
+                    .out
+                    .write(env.view.group, LogChange::Reset { last: env.view.log.last().index })
+            }
+        }
         // The leader may fail, and its successor need this member's vote.
         self.voting_end = knows_end.then(|| end.into());
     }
 
     /// Gives up the corrupt record, if one is missing, and returns an empty one to take its place.
     pub(crate) fn skip_record(&mut self, env: &mut Env<'_>, is_stream: bool) -> Option<Bytes> {
-        let tail =
-            self.tail.as_mut().filter(|it| matches!(it.step, Step::Missing { .. } | Step::Full))?;
+        let tail = self
+            .tail
+            .as_mut()
+            .filter(|it| matches!(it.step, Step::Missing { .. } | Step::Copying))?;
         tail.hides_sequences |= is_stream && env.view.log.last().index >= tail.machine.applied;
         let term = tail.anchor.unwrap_or(tail.end).term;
         if tail.anchor.is_none() && matches!(self.state, RecoveryState::Intact) {
@@ -340,73 +436,6 @@ impl Recovery {
                 tail.await_record(env, tail.anchor.or(is_unread.then_some(applied)));
             }
             _ => {}
-        }
-    }
-}
-
-/// Supplies the records that are corrupt on other members.
-#[derive(Debug, Default)]
-pub(crate) struct RecordServer {
-    /// The inboxes of the members for which a record is being loaded.
-    inboxes: SortedMap<PeerId, Subject>,
-}
-
-impl RecordServer {
-    /// Serves another member's record request, if this log contains the anchor.
-    pub(crate) fn serve(
-        &mut self,
-        env: &mut Env<'_>,
-        loads: &mut Loads,
-        from: Option<PeerId>,
-        reply: Option<Subject>,
-        payload: &Bytes,
-    ) -> Result<(), DropReason> {
-        let RecordRequest { sender, index, anchor_index, anchor_term } =
-            RecordRequest::decode(payload)?;
-        let peer = check_identity(from, sender)?;
-        let View { me, log, membership, .. } = *env.view;
-        membership.check_member(Some(peer))?;
-        let has_record = (log.first()..=anchor_index.min(log.durable())).contains(&index)
-            && log.term(anchor_index) == Some(anchor_term);
-        let Some(inbox) = reply.filter(|_| has_record && peer != me) else { return Ok(()) };
-        if let Some(record) = log.record(index) {
-            env.out.push(send_to(peer, inbox, None, record.clone()));
-        } else if !loads.any(|load| *load == Load::Record(peer)) {
-            self.inboxes.insert(peer, inbox);
-            loads.records(env, index, index, Load::Record(peer));
-        }
-        Ok(())
-    }
-
-    /// Sends the record that was loaded for another member, if the load has found it.
-    pub(crate) fn loaded(&mut self, out: &mut Outbox, peer: PeerId, records: &[Bytes]) {
-        if let (Some(inbox), Some(record)) = (self.inboxes.remove(&peer), records.first()) {
-            out.push(send_to(peer, inbox, None, record.clone()));
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::raft::tests::{Fixture, GROUP, peer};
-
-    #[test]
-    fn a_repeated_request_starts_a_load_only_if_the_last_was_cancelled() {
-        let (mut member, term) = (Fixture::new(&[]), Term::new(1));
-        member.log = Log::new(GROUP, Position::default(), 0);
-        (0..2).for_each(|_| member.log.replay(term, &member.next_record(1)));
-        let index = Index::new(1);
-        let request =
-            RecordRequest { sender: peer("b"), index, anchor_index: index, anchor_term: term };
-        let (mut server, mut loads) = (RecordServer::default(), Loads::default());
-        for (cancels, started) in [(false, 1), (false, 0), (true, 1)] {
-            loads.cancel(|_| cancels);
-            let inbox = Some(Subject::from_static("inbox"));
-            member
-                .run(|env| server.serve(env, &mut loads, None, inbox, &request.to_bytes()))
-                .unwrap();
-            assert_eq!(member.commands().len(), started, "cancelled: {cancels}");
         }
     }
 }

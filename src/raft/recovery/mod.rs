@@ -23,8 +23,10 @@
 //! recovery.
 
 mod log_repair;
+mod record_server;
 
-pub(super) use log_repair::RecordServer;
+pub(super) use log_repair::Evidence;
+pub(super) use record_server::RecordServer;
 
 use alloc::boxed::Box;
 use alloc::string::String;

@@ -165,7 +165,7 @@ pub(super) struct Received {
 }
 
 /// A snapshot whose data is in one piece.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct InlineSnapshot {
     pub(super) position: Position,
     pub(super) peer_state: Bytes,
@@ -335,6 +335,19 @@ impl Snapshots {
     /// Keeps a leader's snapshot until the state machine has applied it.
     pub(super) fn hold(&mut self, received: Received) {
         self.task = SnapshotTask::Received(received);
+    }
+
+    /// Like [`hold`](Self::hold), and passes the snapshot to the state machine.
+    pub(super) fn hold_for_copy(&mut self, received: Received) {
+        self.cancel_restore();
+        self.to_restore = Some(Snapshot::in_memory(received.snapshot.clone()));
+        self.hold(received);
+    }
+
+    pub(super) fn drop_held(&mut self) {
+        if self.take_held().is_some() {
+            self.cancel_restore();
+        }
     }
 
     pub(super) const fn held(&self) -> Option<&InlineSnapshot> {

@@ -114,6 +114,22 @@ fn a_server_that_stays_away_takes_a_rescue() {
 }
 
 #[test]
+fn a_stream_whose_servers_all_run_says_that_it_waits_for_the_meta_group() {
+    let mut servers = Servers::of_shape(Shape::Assigned, 4);
+    (0..4).for_each(|at| servers.start(at));
+    servers.wait(SECOND * 15);
+    servers.create(3);
+    servers.serve().unwrap();
+    let hosts: Vec<_> = (0..4).filter(|at| servers.stream(*at).is_some()).collect();
+    let snapshots = servers.stop_all();
+    hosts.iter().for_each(|at| servers.start_declared(*at, snapshots[*at].clone()));
+    servers.wait(SECOND * 120);
+    let stream = servers.stream(hosts[0]).unwrap();
+    let health = servers.node(hosts[0]).health(stream, servers.now).unwrap().to_string();
+    assert!(health.contains("waits for the meta group"), "{health}");
+}
+
+#[test]
 fn a_declaration_is_the_consent_for_one_recovery() {
     let (mut servers, snapshots) = with_snapshots(Shape::Configured, 3);
     (0..3).for_each(|at| servers.start_declared(at, snapshots[0][at].clone()));

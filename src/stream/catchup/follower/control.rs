@@ -28,7 +28,6 @@ impl Follower {
         let Snapshot { state, configured, ended_schedules } = target.snapshot;
         // The staged batch is obsolete: its remaining entries precede the snapshot's index.
         contents.staged = None;
-        contents.failed = state.failed;
         let served = RangeDigest::default();
         let snapshot = CatchupState { applied: position.index, served, state };
         let settings = configured.as_deref().map(|entry| (entry, &ended_schedules[..]));

@@ -533,7 +533,7 @@ impl Follower {
         self.stop_listening(turn.context);
         self.received.flush(turn);
         assert!(turn.contents.applied.index <= self.position.index, "a catchup never goes back");
-        turn.contents.applied = self.position;
+        (turn.contents.applied, turn.contents.failed) = (self.position, self.state.failed);
         turn.contents.caught_up(self.position.index, self.state.messages, final_state);
         // Ranges that the final state showed to be missing are fetched next.
         turn.contents.snapshot_incomplete &= !self.differing.is_empty();
@@ -547,14 +547,21 @@ impl Follower {
     }
 
     /// Finishes without the messages that have not arrived, and returns their range. Returns `None`
-    /// while the catchup waits only for this node.
-    pub(in crate::stream) fn give_up(&mut self, turn: &mut Turn<'_, '_>) -> Option<LostMessages> {
+    /// while the catchup waits only for this node. `has_records` is whether the log goes on after the
+    /// last applied record.
+    pub(in crate::stream) fn give_up(
+        &mut self,
+        turn: &mut Turn<'_, '_>,
+        has_records: bool,
+    ) -> Option<LostMessages> {
         if matches!(self.step, Step::Removing { .. } | Step::Finishing { .. }) {
             return None;
         }
         self.abort(turn, "the replica goes on alone");
         // The log supplies the later messages.
-        if let Some(base) = self.log_base.take() {
+        if has_records {
+            (self.position, self.state) = (turn.contents.applied, turn.contents.state());
+        } else if let Some(base) = self.log_base.take() {
             (self.position, self.state) = base;
         }
         let (first, last) = (turn.contents.index.last().next(), self.state.last);

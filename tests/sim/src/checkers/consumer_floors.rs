@@ -11,9 +11,13 @@ use jetwake::wire::{ConsumerState, SequencePair};
 
 use crate::network::Machine;
 
-/// The observation with the highest applied index, for each consumer.
 #[derive(Debug, Default)]
-pub(crate) struct ConsumerFloors(BTreeMap<GroupId, Seen>);
+pub(crate) struct ConsumerFloors {
+    /// The observation with the highest applied index, for each consumer.
+    furthest: BTreeMap<GroupId, Seen>,
+    /// The record with which a consumer's history since its last loss begins.
+    starts: BTreeMap<GroupId, Index>,
+}
 
 #[derive(Clone, Copy, Debug)]
 struct Seen {
@@ -34,13 +38,17 @@ impl ConsumerFloors {
         self.hold(Seen::new(machine, consumer.applied(), consumer.state()), group)
     }
 
-    /// Starts over for a consumer that has lost records.
-    pub(crate) fn forget(&mut self, group: GroupId) {
-        self.0.remove(&group);
+    /// Begins a new history at a record, for a consumer that has lost records or gone back.
+    pub(crate) fn resume(&mut self, group: GroupId, start: Index) {
+        self.furthest.remove(&group);
+        self.starts.insert(group, start);
     }
 
     fn hold(&mut self, seen: Seen, group: GroupId) -> Result<(), String> {
-        let known = self.0.entry(group).or_insert(seen);
+        if self.starts.get(&group).is_some_and(|start| seen.applied < *start) {
+            return Ok(());
+        }
+        let known = self.furthest.entry(group).or_insert(seen);
         let (less, more) =
             if seen.applied >= known.applied { (*known, seen) } else { (seen, *known) };
         *known = more;
@@ -89,5 +97,15 @@ mod tests {
         assert!(hold(seen(1, 5, 4, 5)).is_err(), "a later state has a lower floor");
         assert!(hold(seen(2, 11, 7, 4)).unwrap_err().contains("delivered"));
         assert!(hold(seen(2, 12, 9, 3)).unwrap_err().contains("acknowledged"));
+    }
+
+    #[test]
+    fn a_follower_that_has_yet_to_go_back_is_not_compared_with_the_new_history() {
+        let mut floors = ConsumerFloors::default();
+        floors.resume(GroupId(0), Index::new(10));
+        let mut hold = |seen| floors.hold(seen, GroupId(0));
+        assert_eq!(hold(seen(0, 10, 3, 3)), Ok(()));
+        assert_eq!(hold(seen(1, 9, 8, 4)), Ok(()));
+        assert!(hold(seen(1, 10, 2, 2)).is_err(), "from that record on, it must agree");
     }
 }

@@ -121,7 +121,7 @@ impl Cluster {
         }
         let term = self.led_term(leader, group)?;
         self.ledger.resume(group, applied, term, self.disks[leader.0].log(group)?);
-        self.consumer_floors.forget(group);
+        self.consumer_floors.resume(group, applied);
         self.losses[group.0 as usize].went_back_after = None;
         self.end_fork(group);
         let incarnation = self.incarnation(leader, group);
