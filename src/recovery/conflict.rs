@@ -48,6 +48,7 @@ impl Replica {
 /// |---|---|
 /// | has no client's write in its log, or is in memory | A group in memory promises nothing across such faults. |
 /// | has no client's write after the record from which the other history continues | The other has all its writes. A survivor knows that record from its rescue, and a restored server from its log at the start. |
+/// | is [continued](Replica::continues) by the log of a survivor that was complete | The other has all its writes. |
 /// | is on a restored disk, and has taken no client's write since the restore | The operator has replaced that replica, and the group did not need it. |
 /// | was left behind by a rescue that needs no consent: as one of two members whose partner went on, or after its removal | It has committed nothing alone. |
 /// | responded to the census of a rescue that needs no consent, has no later write, and is not forked unless its restore was declared | That rescue loses nothing of its own history, or the declaration is the consent. |
@@ -69,6 +70,7 @@ fn has_no_later_write(facts: &Facts<'_>, own: &Replica, other: &Replica) -> bool
     };
     let is_same_incarnation = Incarnation::of(own.term) == Incarnation::of(other.term);
     match other.provenance.kept {
+        _ if other.rescued_whole.is_some_and(is_kept) && other.continues(own) => true,
         kept if own.condition == Condition::Forked => {
             facts.disk.is_bypassed && is_same_incarnation && kept.is_some_and(is_kept)
         }

@@ -26,6 +26,8 @@ pub(crate) const CONFLICT: &str = "this replica may have acknowledged writes tha
 pub(super) struct Divergence {
     /// See [`Provenance::kept`](crate::wire::control::recovery::Provenance::kept).
     kept: Option<LogPoint>,
+    /// See [`Replica::rescued_whole`].
+    rescued_whole: Option<LogPoint>,
     /// The last writes of the other replicas, as the census before this one's rescue saw them.
     overruled: Vec<(PeerId, LogPoint)>,
     /// See [`Disk::is_bypassed`](crate::recovery::facts::Disk::is_bypassed).
@@ -74,7 +76,7 @@ impl Divergence {
             past.leads |= self.has_led && replica.condition != Condition::Intact;
         }
         if replica.condition == Condition::Intact {
-            past.kept = self.kept;
+            (past.kept, replica.rescued_whole) = (self.kept, self.rescued_whole);
             past.overruled =
                 self.overruled.iter().find(|(peer, _)| *peer == recipient).map(|(_, end)| *end);
         }
@@ -99,18 +101,23 @@ impl Divergence {
     pub(super) fn note_rescue(member: &mut Member, found: &Findings<'_>) {
         let has_consent = found.has_consent || found.is_chosen;
         let is_cut = Self::of(member).is_cut;
-        let kept = found.replicas.get(&member.raft.me()).filter(|_| has_consent).map(|own| {
-            let has_all = own.is_complete && (own.condition != Condition::Forked || is_cut);
-            let end = LogPoint { term: own.last_term, index: own.last_index };
-            if has_all && !own.is_term_assumed { end } else { LogPoint::default() }
-        });
+        let own = found.replicas.get(&member.raft.me());
+        let has_all = |own: &&Replica| {
+            own.is_complete
+                && !own.is_term_assumed
+                && (own.condition != Condition::Forked || is_cut)
+        };
+        let rescued_whole =
+            own.filter(has_all).map(|own| LogPoint { term: own.last_term, index: own.last_index });
+        let kept = own.filter(|_| has_consent).map(|_| rescued_whole.unwrap_or_default());
         // A rescue that needs no consent loses nothing of its own history, but says nothing of another.
         let is_overruled = |other: &Replica| {
             has_consent || other.condition != Condition::Forked || other.provenance.is_declared
         };
         let overruled = found.replicas.iter().filter(|(_, other)| is_overruled(other));
         let overruled = overruled.map(|(peer, other)| (*peer, other.provenance.written));
-        *Self::of(member) = Self { kept, overruled: overruled.collect(), ..Self::default() };
+        *Self::of(member) =
+            Self { kept, rescued_whole, overruled: overruled.collect(), ..Self::default() };
     }
 
     /// Enters or leaves a conflict after a round of the census, and stops a rival that must not go on.
@@ -159,7 +166,7 @@ impl Member {
         let has_served = self.takes_writes(around, context.now, context.timers);
         let has_led = self.raft.leader() == Some(self.raft.me());
         let parted = Divergence::of(self);
-        parted.kept = None;
+        (parted.kept, parted.rescued_whole) = (None, None);
         parted.overruled.clear();
         if has_served {
             parted.has_served_until = context.now + context.timers.lost_quorum;

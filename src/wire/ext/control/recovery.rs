@@ -61,7 +61,10 @@ impl RecoveryMessage {
                 let bytes = postcard::serialize_with_flavor(&replica.provenance, bytes)?;
                 match replica.elections.is_empty() {
                     true => Ok(bytes),
-                    false => postcard::serialize_with_flavor(&replica.elections, bytes),
+                    false => postcard::serialize_with_flavor(
+                        &(&replica.elections, replica.rescued_whole),
+                        bytes,
+                    ),
                 }
             }
             _ => Ok(bytes),
@@ -76,7 +79,7 @@ impl RecoveryMessage {
             let (provenance, rest) = postcard::take_from_bytes(rest)?;
             replica.provenance = provenance;
             if !rest.is_empty() {
-                replica.elections = postcard::from_bytes(rest)?;
+                (replica.elections, replica.rescued_whole) = postcard::from_bytes(rest)?;
             }
         }
         Ok((sender, message))
@@ -163,6 +166,9 @@ pub(crate) struct Replica {
     /// Those of its readable log. They follow the provenance.
     #[serde(skip)]
     pub(crate) elections: Elections,
+    /// The end of its log before its rescue, if it was complete then. It follows the elections.
+    #[serde(skip)]
+    pub(crate) rescued_whole: Option<LogPoint>,
 }
 
 /// The term and index of a record. Within one history, the greater is the newer.
