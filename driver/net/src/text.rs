@@ -18,22 +18,37 @@ const MAX_FILE_BYTES: u64 = 4 * 1024 * 1024;
 /// # Errors
 /// The file is unreadable, larger than 4 MiB, or not text. The caller adds the path.
 pub fn read_file(path: &Path) -> io::Result<String> {
-    let invalid = |why: String| io::Error::new(ErrorKind::InvalidData, why);
+    let text = String::from_utf8(read_bytes(path, MAX_FILE_BYTES)?).map_err(|error| {
+        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
+        let line = memchr::memchr_iter(b'\n', valid).count() + 1;
+        io::Error::new(ErrorKind::InvalidData, format!("line {line} is not valid UTF-8"))
+    })?;
+    Ok(normalize(&text))
+}
+
+/// Like [`read_file`], for a format whose comments may have any bytes. Invalid ones become U+FFFD.
+///
+/// # Errors
+/// The file is unreadable, or larger than `max_bytes`, which is a whole number of MiB.
+pub fn read_file_lossy(path: &Path, max_bytes: u64) -> io::Result<String> {
+    Ok(normalize(&String::from_utf8_lossy(&read_bytes(path, max_bytes)?)))
+}
+
+fn read_bytes(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(invalid(format!("the file is larger than {} MiB", MAX_FILE_BYTES >> 20)));
+    File::open(path)?.take(max_bytes + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > max_bytes {
+        let why = format!("the file is larger than {} MiB", max_bytes >> 20);
+        return Err(io::Error::new(ErrorKind::InvalidData, why));
     }
     let mut converted = Vec::new();
     Transcoder::new(&bytes[..]).read_to_end(&mut converted)?;
-    let text = String::from_utf8(converted).map_err(|error| {
-        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-        let line = memchr::memchr_iter(b'\n', valid).count() + 1;
-        invalid(format!("line {line} is not valid UTF-8"))
-    })?;
+    Ok(converted)
+}
+
+fn normalize(text: &str) -> String {
     // Concatenated files, such as a certificate chain, can have a mark at the start of each part.
-    let text = text.trim_start_matches('\u{feff}').replace("\n\u{feff}", "\n");
-    Ok(text.replace("\r\n", "\n"))
+    text.trim_start_matches('\u{feff}').replace("\n\u{feff}", "\n").replace("\r\n", "\n")
 }
 
 /// Parses a whole number with a unit, by the convention of nats-server's configuration files: `1K` is

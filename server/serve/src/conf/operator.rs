@@ -1,8 +1,11 @@
 //! The keys of operator mode. Upstream: `opts.go`, and `validateTrustedOperators` in `jwt.go`.
 
+use std::path::Path;
+
 use jetwake_auth::internals::{
     Account, AllowedAlgorithms, Applicant, Credential, KeyKind, Operator, PublicKey, Trust,
 };
+use jetwake_net::internals::text::read_file;
 
 use super::tls::timeout;
 use super::values::{Block, Setting};
@@ -84,7 +87,7 @@ fn check_no_users(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
 /// Reads an operator's JWT, or the file that has it.
 fn operator(setting: &Setting<'_>, algorithms: AllowedAlgorithms) -> Result<Operator> {
     let text = setting.text()?;
-    let jwt = match std::fs::read_to_string(&text) {
+    let jwt = match read_file(Path::new(&text)) {
         Ok(contents) => contents,
         Err(_) if text.starts_with("eyJ") => text,
         Err(error) => {

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::path::Path;
 use std::rc::Rc;
 
-use jetwake_net::internals::text::read_file;
+use jetwake_net::internals::text::read_file_lossy;
 
 use crate::error::ServeError;
 use crate::secrets::is_bcrypt;
@@ -15,7 +15,9 @@ const MAX_DEPTH: usize = 32;
 /// Maximum values in a configuration, with variables and includes expanded.
 const MAX_VALUES: usize = 1_000_000;
 /// Maximum includes in a configuration.
-const MAX_INCLUDES: usize = 10_000;
+const MAX_INCLUDES: usize = 100_000;
+/// Maximum bytes of a configuration, with each file counted as often as it is included.
+const MAX_BYTES: u64 = 64 << 20;
 
 #[derive(Clone, Debug)]
 pub(super) enum Kind {
@@ -55,12 +57,13 @@ impl Value {
 
 /// Reads a file as one block.
 pub(super) fn read(path: &Path) -> Result<Value, ServeError> {
-    let text = read_file(path).map_err(ServeError::io(format!("read {}", path.display())))?;
-    parse(path, &text)
+    let text = read_file_lossy(path, MAX_BYTES);
+    parse(path, &text.map_err(ServeError::io(format!("read {}", path.display())))?)
 }
 
 pub(super) fn parse(path: &Path, text: &str) -> Result<Value, ServeError> {
-    let mut shared = Scopes { blocks: vec![Vec::new()], values: 0, includes: 0 };
+    let bytes = text.len() as u64;
+    let mut shared = Scopes { blocks: vec![Vec::new()], values: 0, includes: 0, bytes };
     let mut parser =
         Parser { path: path.into(), rest: text, line: 1, depth: 0, outer: 0, scopes: &mut shared };
     parser.file()?;
@@ -74,6 +77,7 @@ struct Scopes {
     blocks: Vec<Vec<(Key, Value)>>,
     values: usize,
     includes: usize,
+    bytes: u64,
 }
 
 struct Parser<'a> {
@@ -175,8 +179,13 @@ impl<'a> Parser<'a> {
             return Err(self.error("too many includes: does a file include itself?"));
         }
         let path = self.path.parent().unwrap_or(Path::new("")).join(file);
-        let text = read_file(&path)
+        let text = read_file_lossy(&path, MAX_BYTES)
             .map_err(|why| self.error(format!("cannot read {}: {why}", path.display())))?;
+        self.scopes.bytes += text.len() as u64;
+        if self.scopes.bytes > MAX_BYTES {
+            let most = MAX_BYTES >> 20;
+            return Err(self.error(format!("expected at most {most} MiB, with all includes")));
+        }
         let outer = self.scopes.blocks.len();
         self.scopes.blocks.push(Vec::new());
         Parser {
@@ -285,6 +294,14 @@ impl<'a> Parser<'a> {
 
     /// Reads a quoted text, or a bare one that also ends at one of `ends`.
     fn text(&mut self, ends: &str) -> Result<Option<String>, ServeError> {
+        let text = self.any_text(ends)?;
+        if text.as_ref().is_some_and(|text| text.contains(char::REPLACEMENT_CHARACTER)) {
+            return Err(self.error("found text that is not valid UTF-8"));
+        }
+        Ok(text)
+    }
+
+    fn any_text(&mut self, ends: &str) -> Result<Option<String>, ServeError> {
         if self.rest.starts_with(['“', '”', '‘', '’', '„']) {
             return Err(self.error("found a typographic quote, expected \" or '"));
         }

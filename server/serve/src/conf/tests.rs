@@ -210,6 +210,24 @@ fn includes_start_at_their_file_and_cannot_loop() {
     );
 }
 
+#[test]
+fn only_comments_may_have_any_bytes_and_only_all_files_together_have_a_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let read = |text: &[u8]| {
+        std::fs::write(dir.path().join("main"), text).unwrap();
+        let mut config = Config::in_memory();
+        config.read(&dir.path().join("main")).map(|()| config.port).map_err(|it| it.to_string())
+    };
+    assert_eq!(read(b"# M\xfcnchen\nport: 7 // \xff"), Ok(7));
+    let error = read(b"\nserver_name: M\xfcnchen").unwrap_err();
+    assert!(error.contains("main:2") && error.contains("not valid UTF-8"), "{error}");
+
+    std::fs::write(dir.path().join("large"), format!("port: 8 #{}", "x".repeat(9 << 20))).unwrap();
+    assert_eq!(read(b"include large"), Ok(8));
+    let error = read(&b"include large\n".repeat(1000)).unwrap_err();
+    assert!(error.contains("main:8") && error.contains("at most 64 MiB"), "{error}");
+}
+
 fn read_with_nats_defaults(text: &str) -> Result<Config, String> {
     let mut config = Config { nats_defaults: true, ..Config::in_memory() };
     config.read_text(Path::new("nats.conf"), text).map_err(|error| error.to_string())?;

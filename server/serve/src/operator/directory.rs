@@ -6,13 +6,14 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use jetwake::Time;
 use jetwake_auth::internals::{Deletion, KeyKind, PublicKey};
+use jetwake_net::internals::text::read_file;
 
 use crate::config::operator::FullResolver;
 use crate::shared::wall_clock;
@@ -21,8 +22,6 @@ const JWT: &str = "jwt";
 const DELETION: &str = "deletion";
 const TOMBSTONE: &str = "jwt.deleted";
 const DELETION_VERSION: &str = "jetwake deletion 1\n";
-/// Maximum bytes that are read of a file. A token has at most half as many.
-const MAX_FILE: u64 = 2 << 20;
 
 pub(super) struct Directory<'a>(pub(super) &'a FullResolver);
 
@@ -41,10 +40,8 @@ fn about(path: &Path) -> impl Fn(io::Error) -> io::Error {
 
 fn read(path: &Path) -> io::Result<(String, Time)> {
     let read = || {
-        let (file, mut text) = (File::open(path)?, String::new());
-        let modified = file.metadata()?.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
-        file.take(MAX_FILE).read_to_string(&mut text)?;
-        Ok((text, Time::ZERO + modified))
+        let modified = path.metadata()?.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+        Ok((read_file(path)?, Time::ZERO + modified))
     };
     read().map_err(about(path))
 }

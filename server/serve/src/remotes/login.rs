@@ -1,15 +1,13 @@
 //! The credentials with which this server logs in at a hub.
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use jetwake_net::internals::text::read_file;
 use jetwake_nkeys::internals::{KeyPair, split_credentials};
 use jetwake_router::Connect;
 use serde_json::Value;
 
 use super::url::HubUrl;
 use crate::config::leaves::{RemoteSettings, Signer};
-
-/// Maximum bytes of a credentials file.
-const MAX_CREDENTIALS: u64 = 1 << 20;
 
 /// The credentials for a hub that has sent this nonce.
 pub(super) fn log_in(
@@ -33,9 +31,7 @@ pub(super) fn log_in(
         }
         Some(Signer::Credentials(file)) => {
             let fault = |why: &dyn std::fmt::Display| format!("{}: {why}", file.display());
-            let opened = std::fs::File::open(file).map_err(|why| fault(&why))?;
-            let text = std::io::read_to_string(std::io::Read::take(opened, MAX_CREDENTIALS));
-            let text = text.map_err(|why| fault(&why))?;
+            let text = read_file(file).map_err(|why| fault(&why))?;
             let (jwt, key) = split_credentials(&text)
                 .and_then(|(jwt, seed)| Some((jwt, KeyPair::from_seed(seed)?)))
                 .ok_or_else(|| fault(&"expected a user JWT and an nkey seed"))?;
