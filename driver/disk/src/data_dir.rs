@@ -128,6 +128,12 @@ impl DataDir {
     }
 }
 
+/// Whether a running node has locked a data directory.
+pub fn is_in_use(dir: &Path) -> bool {
+    let lock = File::open(dir.join(LOCK));
+    lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
 fn lock(dir: &Path) -> Result<File, DiskError> {
     let path = dir.join(LOCK);
     let opened = private_file().read(true).open(&path);

@@ -1,6 +1,6 @@
 //! What jetwake's other crates and its tests need of this one. It promises nothing.
 
-pub use crate::data_dir::owner;
+pub use crate::data_dir::{is_in_use, owner};
 pub use crate::failure::is_full;
 pub use crate::files::{Usage, create_private, spare_space, usage};
 pub use crate::for_server::{Owner, ServerDisk};

@@ -159,6 +159,32 @@ async fn a_change_of_defaults_hides_no_data() {
 }
 
 #[tokio::test]
+async fn a_change_of_name_hides_no_data() {
+    let mut servers = Servers::new();
+    servers.configure(0, "");
+    let (conf, root) = (servers.file(0, "conf"), servers.dir(0));
+    let serve = |name: &str| {
+        let mut command =
+            jetwake(&["serve", "--until-stdin-closes", "-c", utf8(&conf), "--name", name]);
+        command.env("XDG_DATA_HOME", &root);
+        command
+    };
+    let [old, new] = ["old", "new"].map(|name| root.join("jetwake").join(name));
+    servers.launch(0, &mut serve("old"));
+    servers.logs(0, "Server is ready").await;
+    assert_eq!(publish(&servers).await, 1);
+    // A server that runs is another one.
+    assert!(serve("new").arg("-t").output().unwrap().status.success());
+    servers.stop(0);
+    for named in [&old, &new] {
+        serve("new").run().fails(2, utf8(named));
+    }
+    servers.launch(0, serve("new").args(["--dir", utf8(&old)]));
+    eventually("the start", async || servers.log(0).matches("Server is ready").count() > 1).await;
+    assert_eq!(publish(&servers).await, 2);
+}
+
+#[tokio::test]
 async fn a_single_server_with_many_accounts_takes_a_new_name_and_ignores_placements() {
     let mut servers = Servers::new();
     let accounts =

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+pub use jetwake_disk::internals::is_in_use;
 pub use jetwake_import::{ConvertedStream, Obstacle, Rehearsal};
 pub use jetwake_router::NATS_VERSION;
 

@@ -2,19 +2,21 @@
 //! that the program can run under that name.
 
 mod cluster;
+mod default_dir;
 mod nats_flags;
 mod running;
 
 use std::fs::Permissions;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Args;
-use jetwake_serve::internals::{Flags, NATS_VERSION, data_dir, has_data, log_notes};
+use jetwake_serve::internals::{Flags, NATS_VERSION, data_dir, log_notes};
 use jetwake_serve::{ClientTls, Config, Credentials, Server};
 use jetwake_tokio::settings::Span;
 
+use self::default_dir::default_dir;
 pub(super) use self::nats_flags::normalize;
 pub(super) use self::running::run;
 use super::flags::{flag_path, timer, timers};
@@ -346,59 +348,6 @@ fn nats_defaults() -> Result<bool, Failure> {
         _ => Err("expected true or false"),
     };
     Ok(flag_or_variable(None, "JETWAKE_NATS_DEFAULTS", parse)?.unwrap_or(false))
-}
-
-/// The store directory if none is given. A change of `JETWAKE_NATS_DEFAULTS` never starts a new
-/// store while the other default has data.
-fn default_dir(config: &mut Config) -> Result<PathBuf, Failure> {
-    let base = std::env::var_os("TMPDIR").filter(|it| !it.is_empty());
-    let temporary = PathBuf::from(base.unwrap_or_else(|| "/tmp".into())).join("nats");
-    let (home, shown) = (dir_in_home(&config.server_name), temporary.display());
-    let has_data = |dir: &PathBuf| has_data(&Config::in_directory(dir));
-    // Any user can create it.
-    let is_own =
-        temporary.metadata().is_ok_and(|it| it.uid() == rustix::process::geteuid().as_raw());
-    let ambiguous = |data: &str, home: &PathBuf| {
-        Failure::Usage(format!(
-            "{shown} has {data}: pass --dir with that directory, or with {}",
-            home.display()
-        ))
-    };
-    if !config.nats_defaults {
-        let home = home?;
-        if is_own && has_data(&temporary) && !has_data(&home) {
-            return Err(ambiguous("data from a start with JETWAKE_NATS_DEFAULTS=true", &home));
-        }
-        return Ok(home);
-    }
-    if let Some(home) = home.ok().filter(has_data) {
-        if !has_data(&temporary) {
-            if is_own && temporary.join("jetstream").read_dir().is_ok_and(|all| all.count() > 0) {
-                return Err(ambiguous("nats-server's data, but jetwake has its own", &home));
-            }
-            return Ok(home);
-        }
-        config.warn(format!(
-            "the data in {} is not used with JETWAKE_NATS_DEFAULTS, unless store_dir names it",
-            home.display()
-        ));
-    }
-    config
-        .warn(format!("{shown} is a temporary directory, which a reboot may empty: set store_dir"));
-    Ok(temporary)
-}
-
-fn dir_in_home(name: &str) -> Result<PathBuf, Failure> {
-    if name.contains('/') || name.starts_with('.') {
-        return Err(Failure::Usage(format!(
-            "the name {name:?} cannot name a directory: pass --dir"
-        )));
-    }
-    let data = std::env::var_os("XDG_DATA_HOME").map(PathBuf::from).filter(|dir| dir.is_absolute());
-    let data = data.or_else(|| Some(std::env::home_dir()?.join(".local/share")));
-    let data =
-        data.ok_or_else(|| Failure::Usage("there is no home directory: pass --dir".into()))?;
-    Ok(data.join("jetwake").join(name))
 }
 
 /// A file that exists while the server runs.
