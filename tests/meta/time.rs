@@ -215,6 +215,21 @@ fn no_reader_gets_a_message_between_its_expiry_and_the_next_removal() {
 }
 
 #[test]
+fn a_sealed_stream_gains_no_delete_marker() {
+    let mut servers = Servers::serving(3);
+    let created = servers.js_create(json!({
+        "name": "S", "subjects": ["s.>"], "num_replicas": 3, "allow_msg_ttl": true,
+        "subject_delete_marker_ttl": 1_000_000_000,
+    }));
+    publish(&mut servers, 1..2, "Nats-TTL: 2s");
+    let mut config = created["config"].clone();
+    config["sealed"] = true.into();
+    assert_eq!(code(&servers.js_configure("UPDATE", &config)), None);
+    servers.wait(Duration::from_secs(5));
+    assert_eq!(["last_seq", "messages"].map(|field| state(&mut servers, field)), [1, 0]);
+}
+
+#[test]
 fn a_schedule_that_cannot_fire_is_refused() {
     let batch = "Nats-Batch-Id: b\r\nNats-Batch-Sequence: 1\r\nNats-Batch-Commit: 1";
     let long = format!("s.{}", "x".repeat(100));

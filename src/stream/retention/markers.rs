@@ -30,6 +30,7 @@ pub(in crate::stream) struct Markers {
     ttl: Option<i64>,
     /// The minimum per-message TTL, in seconds.
     pub(super) min_ttl: i64,
+    is_sealed: bool,
 }
 
 impl Markers {
@@ -37,12 +38,17 @@ impl Markers {
         let ttl = Some(config.subject_delete_marker_ttl / SECOND).filter(|ttl| *ttl > 0);
         // With one message per subject, a marker has no later message that it could outlive.
         let min_ttl = ttl.filter(|_| config.max_msgs_per_subject != 1).unwrap_or(0);
-        Self { ttl, min_ttl }
+        Self { ttl, min_ttl, is_sealed: config.sealed }
     }
 
     /// Whether the stream leaves markers.
     pub(in crate::stream) const fn enabled(&self) -> bool {
         self.ttl.is_some()
+    }
+
+    /// Whether the stream takes a further marker.
+    pub(super) const fn may_store(&self) -> bool {
+        self.enabled() && !self.is_sealed
     }
 
     /// Returns the header with its TTL raised to the marker TTL, so that the message cannot expire

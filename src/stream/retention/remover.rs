@@ -75,9 +75,10 @@ impl Remover {
             self.purge_below(config, index, below);
         }
         // A counter stream gets no markers, because each of its messages must hold a sum. Nor does a
-        // subject that the transform would change.
+        // sealed stream, or a subject that the transform would change.
         let gets_marker = |sequence, subject: &Bytes| {
             !config.allow_msg_counter
+                && !config.sealed
                 && !lifetimes.is_marker(sequence)
                 && leadership.stored_subject(Staged::NONE, subject).is_ok_and(|it| it == subject)
         };
@@ -151,8 +152,8 @@ impl Remover {
             return self.proposals.pop_front();
         }
         let own = leadership.filter(|own| own.check_ready(context).is_ok())?;
-        if !lifetimes.markers.enabled() {
-            // Markers were disabled. The next expiry step finds these messages again.
+        if !lifetimes.markers.may_store() {
+            // Markers were disabled, or the stream was sealed. The next expiry step finds these messages again.
             self.ended.clear();
         }
         loop {
