@@ -16,7 +16,7 @@ use super::consumer_group::{replicas, wanted_peers};
 use super::inflight::Foresight;
 use super::meta::Meta;
 use super::proposal::Decided;
-use super::watches::relocate;
+use super::watches::{Absence, relocate};
 use crate::ids::PeerId;
 use crate::internal::random::Random;
 use crate::internal::sorted::{SortedMap, SortedSet, sort_by_key};
@@ -38,7 +38,7 @@ pub(super) struct RemapQueue {
     /// The servers that have left the meta group, and that streams still name.
     departed: SortedSet<PeerId>,
     /// The servers that can deliver nothing for now.
-    gone: SortedSet<PeerId>,
+    gone: SortedMap<PeerId, Absence>,
 }
 
 impl RemapQueue {
@@ -142,12 +142,12 @@ impl Meta {
     }
 
     /// Sets the servers whose watches must move. Any change may concern a watch that had nowhere to go.
-    pub(crate) fn set_gone(&mut self, gone: SortedSet<PeerId>) {
+    pub(crate) fn set_gone(&mut self, gone: SortedMap<PeerId, Absence>) {
         let Some(queue) = self.remap_queue.as_mut().filter(|queue| queue.gone != gone) else {
             return;
         };
         for (key, stream) in self.assignments.streams() {
-            if stream.assignment.group.peers.iter().any(|server| gone.contains(server)) {
+            if stream.assignment.group.peers.iter().any(|server| gone.contains_key(server)) {
                 queue.stream(key.clone());
             }
         }

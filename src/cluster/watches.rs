@@ -5,6 +5,9 @@
 //! its server: it begins again on another one, as of its creation. Its client notices that by the consumer
 //! sequence, and goes on from the last message that it has. See [`Restart`].
 //!
+//! Only the client of an *ordered* consumer checks sequences. Any other would get its messages again, so its
+//! watch moves only once the position is lost anyway, because the server's process has ended.
+//!
 //! Invariant: a watch that begins again passes over no message that was stored after its creation.
 
 use alloc::string::String;
@@ -12,7 +15,7 @@ use alloc::string::String;
 use super::consumer_group::{group_name, replicas};
 use crate::ids::{PeerId, Sequence};
 use crate::internal::random::Random;
-use crate::internal::sorted::{SortedMap, SortedSet, sort_by_key};
+use crate::internal::sorted::{SortedMap, sort_by_key};
 use crate::wire::control::Unfit;
 use crate::wire::{
     AckPolicy, ConsumerAssignment, ConsumerConfig, DeliverPolicy, RaftGroup, StorageType,
@@ -26,6 +29,31 @@ const CREATED_AFTER: &str = "created_after";
 const CLOCK_MARGIN: i64 = 2_000_000_000;
 /// A consumer sequence that no client expects. It is exact in JavaScript.
 const UNEXPECTED: Sequence = Sequence::new(1 << 48);
+
+/// The characters of the random part of a name that a client library has chosen.
+const NUID_LENGTH: usize = 22;
+
+/// The way in which a server has ceased to deliver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Absence {
+    /// It may go on where it was.
+    Unresponsive,
+    /// Its process ends, or has ended.
+    Exited,
+}
+
+/// Whether a client library has created a consumer as an ordered one. No field says so, but each library has its mark.
+fn is_ordered(config: &ConsumerConfig) -> bool {
+    let is_numbered = |(id, serial): (&str, &str)| {
+        id.len() == NUID_LENGTH
+            && id.bytes().all(|byte| byte.is_ascii_alphanumeric())
+            && serial.parse::<u64>().is_ok()
+    };
+    // Without acks, `max_deliver` has no other meaning.
+    config.flow_control
+        || config.max_deliver == 1
+        || config.name.split_once('_').is_some_and(is_numbered)
+}
 
 /// Whether a consumer has no state that a client relies on. A mirror or source replaces its own.
 pub(crate) fn is_disposable(config: &ConsumerConfig) -> bool {
@@ -91,14 +119,15 @@ impl Restart {
 pub(super) fn relocate(
     watch: &ConsumerAssignment,
     stream: &StreamAssignment,
-    (gone, unfit): (&SortedSet<PeerId>, &SortedMap<PeerId, Unfit>),
+    (gone, unfit): (&SortedMap<PeerId, Absence>, &SortedMap<PeerId, Unfit>),
     random: &mut Random,
 ) -> Option<ConsumerAssignment> {
-    if !is_watch(watch) || !watch.group.peers.iter().all(|server| gone.contains(server)) {
+    let absence = *gone.get(watch.group.peers.first()?)?;
+    if !is_watch(watch) || absence == Absence::Unresponsive && !is_ordered(&watch.config) {
         return None;
     }
     let mut candidates = stream.group.staying(stream.config.num_replicas).to_vec();
-    candidates.retain(|server| !gone.contains(server));
+    candidates.retain(|server| !gone.contains_key(server));
     random.shuffle(&mut candidates);
     sort_by_key(&mut candidates, |server| unfit.get(server));
     let group = RaftGroup {

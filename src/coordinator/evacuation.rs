@@ -10,10 +10,11 @@
 use alloc::vec::Vec;
 
 use crate::cluster::assignments::StreamKey;
+use crate::cluster::watches::Absence;
 use crate::groups::group::{Group, StateMachine};
 use crate::ids::{PeerId, RequestId, Term};
 use crate::internal::context::Context;
-use crate::internal::sorted::SortedSet;
+use crate::internal::sorted::SortedMap;
 use crate::jetstream::api::rules::requests::Asked;
 use crate::raft::Status;
 use crate::time::Time;
@@ -39,15 +40,18 @@ struct Scan {
 }
 
 /// The servers that can deliver nothing for now.
-fn gone_servers(group: &Group, context: &Context<'_>) -> SortedSet<PeerId> {
+fn gone_servers(group: &Group, context: &Context<'_>) -> SortedMap<PeerId, Absence> {
     let fitness = &context.common.fitness;
-    let raft = &group.member.raft;
+    let absence = |peer: PeerId| match fitness.has_exited(peer) {
+        true => (peer, Absence::Exited),
+        false => (peer, Absence::Unresponsive),
+    };
     // A server that has been down since this one started has no fitness.
-    let is_gone = |peer: &PeerId| !fitness.is_alive(*peer);
-    let mut gone: SortedSet<_> = raft.others().iter().copied().filter(is_gone).collect();
-    if gone.iter().any(|peer| !fitness.has_pulsed(*peer)) {
+    let gone = group.member.raft.others().iter().copied().filter(|peer| !fitness.is_alive(*peer));
+    let mut gone: SortedMap<_, _> = gone.map(absence).collect();
+    if gone.keys().any(|peer| !fitness.has_pulsed(*peer)) {
         let servers = group.servers(context.now, context.timers);
-        gone.retain(|peer| fitness.has_pulsed(*peer) || servers.is_lost(peer));
+        gone.retain(|peer, _| fitness.has_pulsed(*peer) || servers.is_lost(peer));
     }
     gone
 }

@@ -40,6 +40,8 @@ pub(super) struct Watch {
     news: Option<PeerNews>,
     /// Whether the pairs have ticked since the last review.
     has_ticked: bool,
+    /// Whether a peer has turned out to have exited since the last review.
+    has_exits: bool,
     /// What the driver has announced about the server's end.
     leaving: Option<Unfit>,
     /// Whether the disk has failed a write.
@@ -67,6 +69,7 @@ impl Watch {
             pairs: Pairs::new(silence, &config.timers, seed),
             news: Some(PeerNews::default()),
             has_ticked: false,
+            has_exits: false,
             leaving: None,
             has_failed: false,
             reported: None,
@@ -89,6 +92,9 @@ impl Watch {
                 self.greet(groups, peer);
             }
             Event::Disconnected(peer) => groups.common.fitness.disconnected(peer),
+            Event::ConnectionRefused(peer) if self.pairs.is_watched(peer) => {
+                self.has_exits |= groups.common.fitness.refused(peer);
+            }
             Event::LameDuck => self.leaving = self.leaving.max(Some(Unfit::LameDuck)),
             Event::Stopping => self.leaving = self.leaving.max(Some(Unfit::Stopped)),
             Event::DiskFull(_) => {}
@@ -283,7 +289,8 @@ impl Watch {
             out.push(Command::Report { group: None, report: Report::Fitness(unfit) });
         }
         let all = fitness.unfit_peers().chain(fitness.own.unfit.map(|it| (*me, it))).collect();
-        if let Some(meta) = host.meta_mut().filter(|meta| meta.unfit != all) {
+        let has_exits = core::mem::take(&mut self.has_exits);
+        if let Some(meta) = host.meta_mut().filter(|meta| has_exits || meta.unfit != all) {
             meta.unfit = all;
             host.is_view_stale = true;
             if host.group().is_some_and(|meta| meta.leading.is_some()) {

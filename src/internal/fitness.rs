@@ -30,6 +30,8 @@ pub(crate) struct Fitness {
     peers: SortedMap<PeerId, Peer>,
     /// The peers that are in lame duck mode, or have stopped in it.
     pub(crate) retired: SortedSet<PeerId>,
+    /// The peers whose address has refused a connection since their last pulse.
+    refusing: SortedSet<PeerId>,
     pub(crate) clocks: SortedMap<PeerId, ClockLead>,
 }
 
@@ -97,6 +99,12 @@ impl Fitness {
         self.peers.get(&peer).is_some_and(|peer| peer.is_disconnected)
     }
 
+    /// Whether a peer's process certainly ends or has ended. Silence or a closed connection may be a pause.
+    pub(crate) fn has_exited(&self, id: PeerId) -> bool {
+        let is_stopping = |peer: &Peer| peer.reported.unfit == Some(Unfit::Stopped);
+        self.refusing.contains(&id) || self.peers.get(&id).is_some_and(is_stopping)
+    }
+
     /// Whether a peer could win an election.
     pub(crate) fn is_responsive(&self, peer: PeerId) -> bool {
         self.of(peer) < Some(Unfit::HungDisk)
@@ -153,12 +161,18 @@ impl Fitness {
         }
         *peer =
             Peer { reported, revision: vitals.revision, missing_for, is_deaf, ..Peer::default() };
+        self.refusing.remove(&from);
         self.is_isolated = false;
         is_deaf && !was_deaf
     }
 
     pub(crate) fn disconnected(&mut self, peer: PeerId) {
         self.peers.entry(peer).and_modify(|peer| peer.is_disconnected = true);
+    }
+
+    /// Notes that nothing listens at a peer's address. Returns whether that is new.
+    pub(crate) fn refused(&mut self, peer: PeerId) -> bool {
+        self.refusing.insert(peer)
     }
 
     /// Follows a tick of the pairs.
@@ -172,6 +186,7 @@ impl Fitness {
             pairs.is_watched(*id)
         });
         self.retired.retain(|id| pairs.is_watched(*id));
+        self.refusing.retain(|id| pairs.is_watched(*id));
         self.clocks.retain(|id, _| pairs.is_watched(*id));
         self.clocks.values_mut().for_each(ClockLead::tick);
         self.is_isolated = !self.peers.is_empty() && self.peers.values().all(|it| it.is_silent);

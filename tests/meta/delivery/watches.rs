@@ -27,7 +27,7 @@ fn watching(servers: usize, changes: &Value) -> Client {
 fn watch_request(changes: &Value) -> String {
     let mut config = json!({
         "name": "C", "deliver_subject": "in.a", "ack_policy": "none", "num_replicas": 1,
-        "mem_storage": true, "filter_subject": "s.*", "inactive_threshold": 600_000_000_000_u64,
+        "mem_storage": true, "max_deliver": 1, "filter_subject": "s.*", "inactive_threshold": 600_000_000_000_u64,
     });
     for (name, value) in changes.as_object().unwrap() {
         config[name] = value.clone();
@@ -100,6 +100,26 @@ fn a_watch_leaves_a_server_that_stops_and_is_gone_there_after_its_return() {
     client.servers.start(host);
     client.script("wait 5000 \n publish b => a:4 #1 +0");
     assert!(client.servers.consumer_group(host, "S", "C").is_none());
+}
+
+#[test]
+fn a_consumer_that_is_not_ordered_begins_again_only_once_its_server_has_exited() {
+    let mut client = watching(3, &json!({ "max_deliver": -1 }));
+    client.take();
+    let host = client.leader();
+    client.servers.cut_off(host, true);
+    client.servers.wait(SECOND * 8);
+    client.servers.cut_off(host, false);
+    client.servers.wait(SECOND * 8);
+    client.script("publish b => a:4 #4 +0");
+    assert_eq!(client.servers.consumer_hosts("S", "C"), [host]);
+
+    client.servers.stop(host);
+    for other in client.servers.others(host) {
+        client.servers.handle(other, Event::ConnectionRefused(client.servers.peer(host)));
+    }
+    client.servers.wait(SECOND * 15);
+    assert_eq!(arrived(&mut client), [1, 2, 3, 4]);
 }
 
 #[test]

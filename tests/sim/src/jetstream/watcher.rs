@@ -108,7 +108,7 @@ impl Watcher {
             let mut config = json!({
                 "name": name, "deliver_subject": DELIVERIES, "filter_subject": SUBJECT,
                 "deliver_policy": "new", "ack_policy": "none", "num_replicas": 1, "mem_storage": true,
-                "inactive_threshold": 300_000_000_000_u64,
+                "max_deliver": 1, "inactive_threshold": 300_000_000_000_u64,
             });
             if let Some(sequence) = self.resumes_at {
                 config["deliver_policy"] = "by_start_sequence".into();
