@@ -103,8 +103,8 @@ pub struct Limits {
     /// with "insufficient resources". A follower pauses a catchup, or a repair that adds messages,
     /// until there is space.
     pub stored_bytes: ByteCount,
-    /// Maximum message ids that a stream keeps for deduplication. At the limit, the oldest is
-    /// evicted, and the node reports [`ShortWindow`](crate::command::Report::ShortWindow).
+    /// Maximum message ids that a stream keeps for deduplication. At the limit, its leader refuses
+    /// publishes with new ones. By default only the memory budget limits them, up to 100,000,000.
     pub dedupe_ids: usize,
     /// Maximum uncommitted publishes per stream. Further ones are rejected.
     pub publishes_in_flight: usize,
@@ -191,7 +191,7 @@ impl Default for Limits {
             header: ByteCount::new(64 * KIB - 1),
             account_bytes: ByteCount::new(i64::MAX.unsigned_abs()),
             stored_bytes: ByteCount::new(i64::MAX.unsigned_abs()),
-            dedupe_ids: 4_000_000,
+            dedupe_ids: isize::MAX.unsigned_abs(),
             publishes_in_flight: 100_000,
             info_requests: 1024,
             batches: 50,

@@ -99,9 +99,10 @@ impl Follower {
         let expected = Counters::of(index, state);
         let snapshot = decode_snapshot(&state.to_bytes(), &config.limits)
             .map_err(|error| invalid(error.to_string()))?;
-        let (peers, stream) = (Peers::new(config.me, &config.peers), StreamConfig::default());
-        let mut contents =
-            Contents::new(config.group, config.sync.clone(), config.seed, &stream, 1);
+        let peers = Peers::new(config.me, &config.peers);
+        // Nothing here consults message ids.
+        let stream = StreamConfig { duplicate_window: -1, ..StreamConfig::default() };
+        let mut contents = Contents::new(config.group, config.sync.clone(), config.seed, &stream);
         contents.await_store(Target { index, term, snapshot });
         let (mut host, only_adds) = (host_of(&config)?, disk.only_adds.as_ref());
         let turn =

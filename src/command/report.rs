@@ -150,8 +150,6 @@ pub enum Report {
     Conflict(Conflict),
     /// A consumer, mirror or source has gone back with the stream that it reads, as described.
     WentBack(String),
-    /// A stream remembers message ids for less than its `duplicate_window`, for the described reason.
-    ShortWindow(String),
 }
 
 /// The ends of two histories of one group.

@@ -52,7 +52,6 @@ pub(super) struct Cost {
     promised: u32,
     is_large_stream: bool,
     is_long_log: bool,
-    has_short_window: bool,
 }
 
 /// What several groups hold.
@@ -67,7 +66,6 @@ pub(crate) struct Held {
     /// The streams and the logs that are above their minimum, and so share the room for indexes.
     pub(super) large_streams: u64,
     pub(super) long_logs: u64,
-    pub(crate) short_windows: u64,
 }
 
 /// The number of records in a group's log.
@@ -103,7 +101,6 @@ impl Cost {
                     crate::stream::costs::reservation(stream.config()).div_ceil(PROMISE) as u32;
                 cost.changes = stream.contents.store.bytes();
                 cost.is_large_stream = !group.in_memory && stream.index().messages() > MIN_ROWS;
-                cost.has_short_window = stream.contents.window.is_short();
             }
             StateMachine::Consumer(consumer) => {
                 parts[Part::Consumers] = CONSUMER + leader;
@@ -147,11 +144,6 @@ impl Held {
         change(&mut self.changes, before.changes, now.changes);
         change(&mut self.large_streams, before.is_large_stream.into(), now.is_large_stream.into());
         change(&mut self.long_logs, before.is_long_log.into(), now.is_long_log.into());
-        change(
-            &mut self.short_windows,
-            before.has_short_window.into(),
-            now.has_short_window.into(),
-        );
     }
 }
 
@@ -166,7 +158,6 @@ impl Add for Held {
             promised: self.promised + other.promised,
             large_streams: self.large_streams + other.large_streams,
             long_logs: self.long_logs + other.long_logs,
-            short_windows: self.short_windows + other.short_windows,
         }
     }
 }
@@ -182,7 +173,6 @@ impl Sub for Held {
             promised: self.promised - other.promised,
             large_streams: self.large_streams - other.large_streams,
             long_logs: self.long_logs - other.long_logs,
-            short_windows: self.short_windows - other.short_windows,
         }
     }
 }

@@ -159,7 +159,7 @@ impl Group {
                 if let Some(sync) = sync {
                     stream.set_sync(sync);
                 }
-                (StateForm::Whole(check_stream_snapshot), StateMachine::Stream(Box::new(stream)))
+                (StateForm::WithIds(check_stream_snapshot), StateMachine::Stream(Box::new(stream)))
             }
             GroupKind::Consumer(config) => {
                 let consumer = StateMachine::Consumer(Box::new(Consumer::new(config)));
@@ -176,10 +176,7 @@ impl Group {
         }
         raft.set_founding(founding);
         match machine {
-            StateMachine::Stream(_) => {
-                raft.keeps_messages_apart();
-                raft::LogMemory::allow_ids(&mut raft);
-            }
+            StateMachine::Stream(_) => raft.keeps_messages_apart(),
             StateMachine::Meta(_) => raft.names_what_may_go(),
             StateMachine::Plain(_) | StateMachine::Consumer(_) => {}
         }
@@ -701,6 +698,8 @@ impl Group {
                 raft::LogMemory::set_reserved(&mut self.member.raft, is_reserved);
             }
             stream.set_quorum_lacks_room(self.member.raft.quorum_lacks_room(context));
+            self.member.raft.set_message_ids(stream.contents.ids());
+            stream.contents.followers_lack = self.member.raft.followers_lack(context);
         }
         // A stream whose log has a configuration has served before, so some leader has waited.
         let waits =

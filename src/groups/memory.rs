@@ -12,10 +12,11 @@ use crate::ids::ByteCount;
 use crate::internal::allowances::{Allowances, Share};
 use crate::internal::context::Context;
 use crate::internal::outbox::Outbox;
-use crate::ledger::{Holdings, Kind, Ledger, Part, Stage};
+use crate::ledger::{Holdings, Kind, Ledger, Part};
 use crate::limits::Limits;
 use crate::raft::LogMemory;
 use crate::stream::costs::ROW;
+use crate::wire::ID_BYTES;
 
 /// The least that one load or read may return. Every group may have one in flight.
 const MIN_LOAD: u64 = 64 << 10;
@@ -31,6 +32,12 @@ const SHORT_MEMORY_LOG_IN_CATCHUP: u64 = 16;
 const SNAPSHOT_COPIES: u64 = 4;
 /// The least bytes that open batches, and the ids in a snapshot, may always take.
 const MIN_SHARE: u64 = 1 << 20;
+/// The memory of a message id, with its copy in the last snapshot.
+const ID_MEMORY: u64 = 64;
+/// A stream's ids may take this many times the room that is left for ids.
+const ID_SHARE: u64 = 8;
+/// The ids that a stream may have however full the memory is.
+const MIN_IDS: u64 = 1024;
 
 /// The bytes that a node holds for each purpose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,8 +60,6 @@ pub struct MemoryUse {
     pub is_short: bool,
     /// All parts, also those that the driver and the clients' listener have reported.
     pub ledger: Ledger,
-    /// The streams that remember message ids for less than their `duplicate_window`.
-    pub short_windows: u64,
 }
 
 /// The memory of one part of a node.
@@ -257,12 +262,8 @@ impl Memory {
         if ledger.budget().is_none() {
             return usual;
         }
-        // New consumers and subjects are not refused only because ids have taken the last room.
-        let ids_have_room = ledger.room_for_data() > 4 * ledger.floor()
-            || ledger.held()[Part::Ids] < ledger.floor();
         let is_full = |part: &&Part| match part {
-            Part::Process | Part::Reserved | Part::Blocks => false,
-            Part::Ids => !ids_have_room,
+            Part::Process | Part::Reserved | Part::Blocks | Part::Ids => false,
             _ => part.kind() == Kind::Data && ledger.is_over(**part),
         };
         // The rows of the streams and the records of the logs each get half.
@@ -275,9 +276,7 @@ impl Memory {
             full: Part::ALL.iter().filter(is_full).fold(0, |bits, part| bits | 1 << *part as u32),
             is_exhausted: ledger.is_over(Part::Messages)
                 && ledger.excess_of_data() > 2 * ledger.floor(),
-            snapshot_ids: Some(
-                (ledger.limit(Part::Logs, Stage::Wait) / SNAPSHOT_COPIES).max(MIN_SHARE),
-            ),
+            ids: Some(max_ids(ledger)),
             small_read: Some(ledger.small_message()),
             ..usual
         }
@@ -289,6 +288,16 @@ impl Memory {
         groups.for_each(|group| sum.replace(&Cost::default(), &group.cost));
         self.of_groups == sum
     }
+}
+
+/// The number of ids from which a stream refuses new ones. It falls as the room is used up. So the streams
+/// that hold most reach it first, and they always leave room for the others.
+fn max_ids(ledger: &Ledger) -> u64 {
+    // New consumers and subjects are not refused only because ids have taken the last room.
+    let room = ledger.room_for_data().saturating_sub(4 * ledger.floor());
+    let room = room.max(ledger.floor().saturating_sub(ledger.held()[Part::Ids]));
+    let in_snapshot = (ledger.free() / SNAPSHOT_COPIES).max(MIN_SHARE) / ID_BYTES;
+    (room / ID_MEMORY * ID_SHARE).min(in_snapshot).max(MIN_IDS)
 }
 
 /// The sizes of a log at which its group takes a snapshot.

@@ -2,6 +2,7 @@
 
 use crate::ledger::Part;
 use crate::limits::Limits;
+use crate::wire::MAX_IDS;
 
 /// The bytes up to which the records of a window count as small.
 const SMALL_RECORDS: u64 = 256 << 10;
@@ -24,8 +25,8 @@ pub(crate) struct Allowances {
     pub(crate) is_exhausted: bool,
     /// Whether the reservations of the streams in memory do not fit, and are void.
     pub(crate) is_overbooked: bool,
-    /// The bytes that a snapshot may take for message ids; `None` without a budget.
-    pub(crate) snapshot_ids: Option<u64>,
+    /// The message ids from which a stream takes no more; `None` without a budget.
+    pub(crate) ids: Option<u64>,
     /// The size beyond which a read for clients waits for memory; `None` without a budget.
     pub(crate) small_read: Option<u64>,
     /// The messages that consumers have read and not sent; `None` without a budget.
@@ -34,6 +35,33 @@ pub(crate) struct Allowances {
     pub(crate) messages: Option<Share>,
     /// The open atomic batches; `None` without a budget.
     pub(crate) batches: Option<Share>,
+}
+
+/// The kinds of one stream's data for which a replica has no more room.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Lacks(pub(crate) u8);
+
+impl Lacks {
+    /// The parts that grow with a stream's messages, in the order of their bits.
+    const PARTS: [Part; 3] = [Part::Subjects, Part::Schedules, Part::Ids];
+
+    #[inline]
+    pub(crate) fn of(lacks: impl Fn(Part) -> bool) -> Self {
+        Self(Self::PARTS.iter().rev().fold(0, |bits, part| bits << 1 | u8::from(lacks(*part))))
+    }
+
+    #[inline]
+    pub(crate) fn contains(self, part: Part) -> bool {
+        self.0 & Self::of(|it| it == part).0 != 0
+    }
+
+    pub(crate) const fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
+    pub(crate) const fn union(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
 }
 
 /// The bytes that the whole node holds for one purpose, and their limit in the ledger.
@@ -59,9 +87,21 @@ impl Allowances {
         self.full & 1 << part as u32 == 0
     }
 
-    /// Whether the node refuses some new data. It never refuses a message because of its id.
+    /// Whether a stream with this many message ids has no room for more of a part.
+    #[inline]
+    pub(crate) fn lacks(&self, part: Part, ids: u64, limits: &Limits) -> bool {
+        match part {
+            Part::Ids => {
+                let max = self.ids.unwrap_or(MAX_IDS).min(MAX_IDS).min(limits.dedupe_ids as u64);
+                ids >= max.max(1)
+            }
+            _ => !self.admits(part),
+        }
+    }
+
+    /// Whether the node refuses some new data. Message ids have a limit for each stream instead.
     pub(crate) const fn refuses_data(&self) -> bool {
-        self.full & !(1 << Part::Ids as u32) != 0
+        self.full != 0
     }
 
     /// Whether a read for clients is so large that it waits for memory. A smaller one never does.

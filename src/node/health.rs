@@ -12,6 +12,7 @@ use super::names::{Kind, META_GROUP, Names};
 use crate::command::Role;
 use crate::consumer::Backlog;
 use crate::ids::GroupId;
+use crate::ledger::Part;
 use crate::raft::{Health, Status};
 use crate::time::{Duration, Time};
 use crate::wire::control::Unfit;
@@ -184,13 +185,17 @@ impl Checkup {
             totals.replicas += 1;
             totals.led += u64::from(status.role == Some(Role::Leader));
             totals.unhealthy += u64::from(!is_healthy && !is_applying);
-            let stream = node.pool.of_group(id).groups.stream(id);
-            if stream.is_some_and(|stream| stream.contents.window.is_short())
+            let groups = &node.pool.of_group(id).groups;
+            let (allowed, limits) = (&groups.common.allowed, &groups.config.limits);
+            if groups
+                .stream(id)
+                .is_some_and(|it| allowed.lacks(Part::Ids, it.contents.ids(), limits))
                 && self.warnings.len() < MAX_DESCRIBED
             {
                 let name = &named.name;
                 self.warnings.push(format!(
-                    "{name}: message ids are kept for less than the duplicate_window"
+                    "{name}: new message ids are refused: shorten the duplicate_window, or raise \
+                     max_memory or dedupe_ids"
                 ));
             }
             if let Some(backlog) = node.consumer(id).map(|consumer| consumer.backlog())

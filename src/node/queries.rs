@@ -316,7 +316,6 @@ impl MemoryUse {
             catchups: ByteCount::new(of_logs + node.catchup_bytes()),
             is_short: memory.is_short(),
             ledger,
-            short_windows: held.short_windows,
         }
     }
 }

@@ -91,7 +91,7 @@ impl Raft {
     ) -> Result<(), SnapshotRefusal> {
         let position = self.may_snapshot_at(index, true)?;
         let env = lend!(self, context);
-        env.check_size(&data)?;
+        env.check_size(data.len() as u64)?;
         self.machine_processed(index, index);
         let peer_state = self.peer_state_of_snapshot(index).to_bytes();
         let snapshot = self.with_elections(context, InlineSnapshot { position, peer_state, data });

@@ -42,8 +42,9 @@ impl Raft {
         mut snapshot: InlineSnapshot,
     ) -> InlineSnapshot {
         let (index, data) = (snapshot.position.index, snapshot.data.len() as u64);
+        let limited = self.form.limited_len(&snapshot.data);
         let env = lend!(self, context);
-        let (chunk, room) = (env.chunk_size(), env.max_inline_data().saturating_sub(data));
+        let (chunk, room) = (env.chunk_size(), env.max_inline_data().saturating_sub(limited));
         let elections = match self.form {
             StateForm::InParts if data > chunk => self.elections_for_chunks(context, index),
             _ => self.elections_through(index),

@@ -488,6 +488,7 @@ impl Raft {
         let waits = !core::mem::take(&mut self.room.probes) && self.room.is_exhausted(context);
         let behind =
             waits || self.barrier.awaiting_sync() || self.log.is_backlogged(context.limits);
+        let has_only_jetwake_members = self.has_only_jetwake_members();
         let State::Follower(follower) = &mut self.state else { return };
         let before = follower.catchup.take();
         if let Some(active) = &before {
@@ -499,7 +500,12 @@ impl Raft {
         let last = last.unwrap_or_else(|| self.log.last());
         let inbox = match self.form {
             StateForm::InParts => subject::inboxes::raft_catchup_in_parts(context.random),
-            StateForm::Whole(_) => subject::inboxes::raft_catchup(context.random),
+            StateForm::WithIds(_) if has_only_jetwake_members => {
+                subject::inboxes::raft_catchup_in_parts(context.random)
+            }
+            StateForm::Whole(_) | StateForm::WithIds(_) => {
+                subject::inboxes::raft_catchup(context.random)
+            }
         };
         let phase = if behind { Phase::OwnDisk } else { Phase::Requested { stalls: 0 } };
         let request =
@@ -611,7 +617,11 @@ impl Raft {
                 catchup.heard(context, reply);
                 catchup.arrivals.note_transfer(context.now, &transfer);
                 let effect = self.snapshots.receive(lend!(self, context), catchup, transfer)?;
+                let assembled = self.snapshots.take_assembled(catchup)?;
                 self.perform(context, effect);
+                if let Some(snapshot) = assembled {
+                    self.accept_snapshot(context, snapshot, self.terms.current())?;
+                }
             }
             return Ok(());
         }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::snapshot::{InlineSnapshot, Origin, Received, Snapshot};
 use super::{Context, DropReason, Installed, Position, Raft, State, lend};
 use crate::command::SnapshotRefusal;
-use crate::ids::Index;
+use crate::ids::{Index, Term};
 use crate::wire::{AppendEntry, Fault, PeerState, RaftSnapshot, WireError};
 
 impl Raft {
@@ -20,30 +20,39 @@ impl Raft {
         context: &mut Context<'_>,
         entry: &AppendEntry,
     ) -> Result<(), DropReason> {
-        let index = entry.previous_index;
-        let position = Position { index, term: entry.previous_term };
-        if !self.log.needs_snapshot(position, entry.term)? {
-            return Ok(());
-        }
+        let position = Position { index: entry.previous_index, term: entry.previous_term };
         let mut parts = entry.entries.iter();
         let (Some(data), Some(peers)) = (parts.next(), parts.next()) else { return Ok(()) };
+        let snapshot = InlineSnapshot { position, peer_state: peers.data, data: data.data };
+        self.accept_snapshot(context, snapshot, entry.term)
+    }
+
+    /// Like [`receive_snapshot`](Self::receive_snapshot), however the leader of `term` has sent it.
+    pub(super) fn accept_snapshot(
+        &mut self,
+        context: &mut Context<'_>,
+        snapshot: InlineSnapshot,
+        term: Term,
+    ) -> Result<(), DropReason> {
+        let InlineSnapshot { position, ref peer_state, ref data } = snapshot;
+        if !self.log.needs_snapshot(position, term)? {
+            return Ok(());
+        }
         let limit = context.limits.snapshot.get();
-        let found = (RaftSnapshot::LEN_MIN + peers.data.len() + data.data.len()) as u64;
+        let found = (RaftSnapshot::LEN_MIN + peer_state.len()) as u64 + self.form.limited_len(data);
         if found > limit {
             let fault = Fault::TooLarge { limit, found };
             let format = "append_entry";
             return Err(WireError { format, field: "snapshot", offset: 0, fault }.into());
         }
-        self.form.check(&data.data, context.limits)?;
-        let peer_state = peers.data;
-        let peers = PeerState::decode(&peer_state, context.limits)?;
+        self.form.check(data, context.limits)?;
+        let peers = PeerState::decode(peer_state, context.limits)?;
         if self.barrier.must_sync_first(&mut self.log, position) {
             self.request_catchup(context, None);
             return Ok(());
         }
-        self.end_checkpoint(context.out, &SnapshotRefusal::Replaced { index });
-        let received =
-            Received { peers, snapshot: InlineSnapshot { position, peer_state, data: data.data } };
+        self.end_checkpoint(context.out, &SnapshotRefusal::Replaced { index: position.index });
+        let received = Received { peers, snapshot };
         if self.barrier.applies_first() {
             self.snapshots.hold(received);
         } else if self.barrier.has_separate_store() && self.recovery.tail().is_some() {

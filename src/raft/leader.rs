@@ -517,6 +517,7 @@ impl Raft {
             progress.has_lost_votes = false;
             progress.is_patient = announcement::is_patient(reply.as_ref());
             progress.disk_full = super::room::is_marked(reply.as_ref());
+            progress.lacks = super::room::lacks_in(reply.as_ref());
         }
         if let (false, Some(inbox)) = (response.success, reply) {
             // Most leaders never serve a catchup, and save this subscription.

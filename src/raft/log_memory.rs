@@ -30,11 +30,6 @@ impl LogMemory {
         }
     }
 
-    /// Declares that a member's snapshots are those of a stream.
-    pub(crate) const fn allow_ids(raft: &mut Raft) {
-        raft.snapshots.may_have_ids = true;
-    }
-
     /// The copy of the last snapshot's data that a member keeps for its followers. Its state machine may
     /// remove what no follower needs any more.
     pub(crate) const fn snapshot_data(raft: &mut Raft) -> Option<&mut bytes::Bytes> {

@@ -86,7 +86,7 @@ use crate::subject::{self, Subject};
 use crate::time::Time;
 use crate::wake::{Wake, earliest};
 use crate::wire::resend::Resend;
-use crate::wire::{AppendEntry, RecordRequest, WireError};
+use crate::wire::{AppendEntry, ConfigureStream, RecordRequest, WireError};
 
 use apply_progress::ApplyProgress;
 use catchup::follower::ActiveCatchup;
@@ -130,6 +130,8 @@ pub(crate) type SnapshotCheck = fn(&Bytes, &Limits) -> Result<(), WireError>;
 pub(crate) enum StateForm {
     /// In one piece, which the given function validates: the state machine is part of the core.
     Whole(SnapshotCheck),
+    /// Likewise, with a stream's message ids. They count against no limit, so it may be sent in chunks.
+    WithIds(SnapshotCheck),
     /// In chunks, if it is large.
     InParts,
 }
@@ -245,9 +247,19 @@ impl StateForm {
     /// Checks that the state machine could restore this data.
     fn check(self, data: &Bytes, limits: &Limits) -> Result<(), WireError> {
         match self {
-            Self::Whole(check) => check(data, limits),
+            Self::Whole(check) | Self::WithIds(check) => check(data, limits),
             Self::InParts => Ok(()),
         }
+    }
+
+    /// The bytes of a snapshot's data that count against [`Limits::snapshot`].
+    fn limited_len(self, data: &[u8]) -> u64 {
+        let ids = if self.has_ids() { ConfigureStream::length_of_ids(data) } else { 0 };
+        (data.len() - ids) as u64
+    }
+
+    const fn has_ids(self) -> bool {
+        matches!(self, Self::WithIds(_))
     }
 }
 

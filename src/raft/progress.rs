@@ -10,6 +10,7 @@ use super::leader::append_entry_of;
 use super::{Context, Leader, Members, ProposeError, Raft, State, View, view};
 use crate::canary::inject_bug;
 use crate::ids::{Index, PeerId};
+use crate::internal::allowances::Lacks;
 use crate::time::{Duration, Time};
 use crate::wire::{AppendEntryBuilder, EntryKind, NamedPeer};
 
@@ -35,6 +36,8 @@ pub(crate) struct Progress {
     pub(super) is_jetwake: bool,
     /// Whether the follower's last ack said that its disk is nearly full.
     pub(super) disk_full: bool,
+    /// What its memory budget has no room for, according to its last ack.
+    pub(super) lacks: Lacks,
     /// Whether its last ack said that it can [wait for commits](super::announcement).
     pub(super) is_patient: bool,
     /// Whether the follower has asked for terms since its last acknowledgement.
@@ -61,7 +64,7 @@ impl Progress {
     /// room for more.
     pub(super) fn idle_since(&self, last: Index) -> Option<Time> {
         let idle = self.matched == last && self.known == last && self.session.is_none();
-        self.last_contact.filter(|_| idle && !self.disk_full)
+        self.last_contact.filter(|_| idle && !self.disk_full && self.lacks.is_empty())
     }
 }
 

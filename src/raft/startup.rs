@@ -98,6 +98,7 @@ impl Startup {
     ) -> Option<DiskContents> {
         let (data, limit) = match form {
             StateForm::Whole(_) => (Some(BytesMut::new()), env.limits.snapshot.get()),
+            StateForm::WithIds(_) => (Some(BytesMut::new()), u64::MAX),
             StateForm::InParts => (None, u64::MAX),
         };
         let why = match SnapshotReader::new(env.view.name, length, env.limits) {
@@ -144,7 +145,7 @@ impl Startup {
 impl StateForm {
     fn open_snapshot(self, env: &Env<'_>, file: &Bytes) -> Result<Snapshot, Unreadable> {
         let (length, limit) = (file.len() as u64, env.limits.snapshot.get());
-        if length > limit {
+        if length > limit && !self.has_ids() {
             return Err(Unreadable::too_long(length, limit));
         }
         let seal = file.last_chunk().copied();

@@ -41,7 +41,8 @@ use crate::internal::work::Exhausted;
 use crate::subject_transform::TooLong;
 use crate::wire::{
     ApiError, ApiResponse, AppendEntry, BatchMessage, ConfigureStream, DeleteRange, EntryKind,
-    MessageDelete, Op, ResponseType, StorageType, StreamMessageView, StreamPurge, WireError,
+    KnownId, MessageDelete, Op, ResponseType, StorageType, StreamMessageView, StreamPurge,
+    WireError,
 };
 
 /// The reason why a record cannot be applied.
@@ -366,6 +367,9 @@ impl Stream {
         if message.is_skip() && message.header.is_empty() && message.payload.is_empty() {
             // The last message id stays known, as in nats-server.
             self.contents.index.skip_to(sequence);
+            if let Some(id) = KnownId::of_skip(message.reply, sequence) {
+                self.contents.dedupe.store_hashed(id);
+            }
             if let Some(mut publisher) = self.publisher() {
                 publisher.skipped(context, proposed);
             }

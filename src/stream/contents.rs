@@ -5,7 +5,7 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::dedupe::Dedupe;
+use super::dedupe::{Dedupe, window_of};
 use super::index::{StreamIndex, message_size, stored_size};
 use super::publish::header::Fields;
 use super::removal::Removal;
@@ -21,6 +21,7 @@ use super::window::Window;
 use crate::command::StoreChange;
 use crate::event::StoreMark;
 use crate::ids::{GroupId, Index, Sequence, StoreId, Term};
+use crate::internal::allowances::Lacks;
 use crate::internal::outbox::Outbox;
 use crate::subject::Subject;
 use crate::wire::{
@@ -88,6 +89,8 @@ pub(crate) struct Contents {
     pub(super) rescan_requested: bool,
     /// Whether this leader refuses publishes, because too many followers are full.
     pub(super) quorum_lacks_room: bool,
+    /// On a leader, the data of which some follower can take no more.
+    pub(crate) followers_lack: Lacks,
     /// Whether the stream is in memory, and within what the ledger has reserved for it.
     pub(crate) is_reserved: bool,
     /// Whether the store's mark is up to date.
@@ -105,18 +108,12 @@ impl Contents {
         self.store.is_read = true;
     }
 
-    pub(crate) fn new(
-        group: GroupId,
-        sync: Subject,
-        key: u64,
-        config: &StreamConfig,
-        ids: usize,
-    ) -> Self {
+    pub(crate) fn new(group: GroupId, sync: Subject, key: u64, config: &StreamConfig) -> Self {
         Self {
             group,
             sync,
             index: StreamIndex::new(key),
-            dedupe: Dedupe::new(key, config.duplicate_window, ids),
+            dedupe: Dedupe::new(key, window_of(config)),
             window: Window::default(),
             retention: RetentionLimits::of(config),
             lifetimes: Lifetimes::of(config),
@@ -140,6 +137,7 @@ impl Contents {
             store: StoreQueue::new(group),
             rescan_requested: false,
             quorum_lacks_room: false,
+            followers_lack: Lacks::default(),
             is_reserved: false,
             marked: true,
         }

@@ -5,6 +5,8 @@
 //! the leader consults the ids, so they are not part of the stream's state. Every replica keeps them
 //! so that it can take over. Ids in flight exist only on the leader, and are dropped when its
 //! leadership ends (nats-server pull request 6486).
+//!
+//! Invariant: an id leaves only at the end of its window. A leader without room refuses new ones.
 
 use alloc::collections::VecDeque;
 
@@ -12,13 +14,13 @@ use hashbrown::HashTable;
 use siphasher::sip128::SipHasher13;
 
 use crate::ids::Sequence;
-use crate::wire::KnownId as Id;
+use crate::wire::{KnownId as Id, StreamConfig};
 
 /// nats-server's default duplicate window: two minutes, in nanoseconds.
 const DEFAULT_WINDOW: i64 = 120_000_000_000;
 
-/// The ids that a stream may keep however full the memory is.
-const MIN_IDS: usize = 1024;
+/// The capacity up to which the queue doubles, and does not shrink unless it is empty.
+const SMALL: usize = 1024;
 
 /// The ids of one stream.
 #[derive(Debug)]
@@ -26,7 +28,6 @@ pub(crate) struct Dedupe {
     /// Makes the places in the table unpredictable.
     key: u64,
     window: i64,
-    max: usize,
     /// In the order in which they were seen. The sequence is zero while an id is in flight, and the
     /// highest one once that was withdrawn.
     ids: VecDeque<Id>,
@@ -35,16 +36,17 @@ pub(crate) struct Dedupe {
     /// Positions by hash. Only looked up, never iterated, which keeps the core deterministic.
     places: HashTable<u32>,
     in_flight: usize,
-    /// Whether the memory has room for more ids. If not, each new one replaces the oldest.
-    pub(super) may_grow: bool,
-    /// The latest timestamp of an id that was dropped for lack of room.
-    pub(super) dropped: Option<i64>,
 }
 
 /// An id's hash. It is the same on all replicas, so that a snapshot can carry it. A publisher who could
 /// find a collision gains nothing, because it may as well use the id itself.
 pub(super) fn hash(id: &[u8]) -> u128 {
     SipHasher13::new_with_keys(0x6a65_7477, 1).hash(id).as_u128()
+}
+
+/// A stream's window, for [`Dedupe::new`]. One with origins has no default, because their ids are unrelated.
+pub(super) fn window_of(config: &StreamConfig) -> i64 {
+    if config.duplicate_window == 0 && config.has_origins() { -1 } else { config.duplicate_window }
 }
 
 /// The status of a known id.
@@ -57,19 +59,16 @@ pub(crate) enum Seen {
 }
 
 impl Dedupe {
-    /// Keeps up to `max` ids for `window` nanoseconds. A window of zero means nats-server's default
+    /// Keeps ids for `window` nanoseconds. A window of zero means nats-server's default
     /// of two minutes, and a negative one disables deduplication.
-    pub(crate) fn new(key: u64, window: i64, max: usize) -> Self {
+    pub(crate) fn new(key: u64, window: i64) -> Self {
         Self {
             key,
             window: or_default(window),
-            max: max.min(i32::MAX as usize),
             ids: VecDeque::new(),
             gone: 0,
             places: HashTable::new(),
             in_flight: 0,
-            may_grow: true,
-            dropped: None,
         }
     }
 
@@ -83,9 +82,19 @@ impl Dedupe {
         self.places.is_empty()
     }
 
-    /// Looks up an id.
+    /// The number of ids, with those that are in flight or were withdrawn.
+    pub(super) fn count(&self) -> u64 {
+        self.ids.len() as u64
+    }
+
+    /// Looks up an id, and forgets those that are past the window.
     pub(crate) fn find(&mut self, id: &[u8], now: i64) -> Option<Seen> {
         self.expire(now);
+        self.peek(id, now)
+    }
+
+    /// Looks up an id.
+    pub(super) fn peek(&self, id: &[u8], now: i64) -> Option<Seen> {
         let hash = hash(id);
         let known = self.ids.get(self.position(hash)?)?;
         match known.sequence {
@@ -103,8 +112,12 @@ impl Dedupe {
 
     /// Records that a message with this id was stored.
     pub(crate) fn store(&mut self, id: &[u8], sequence: Sequence, timestamp: i64) {
-        let hash = hash(id);
-        let stored = Id { hash, sequence, timestamp };
+        self.store_hashed(Id { hash: hash(id), sequence, timestamp });
+    }
+
+    /// Like [`store`](Self::store), with the id's hash.
+    pub(super) fn store_hashed(&mut self, stored: Id) {
+        let Id { hash, sequence, timestamp } = stored;
         let known = self.position(hash).and_then(|position| self.ids.get_mut(position));
         match known {
             Some(known) if known.sequence == Sequence::ZERO => {
@@ -163,7 +176,7 @@ impl Dedupe {
     }
 
     /// The ids of stored messages that are within the window, about in the order of their age.
-    pub(super) fn current(&self, now: i64) -> impl DoubleEndedIterator<Item = &Id> {
+    pub(super) fn current(&self, now: i64) -> impl Iterator<Item = &Id> {
         let is_stored = |id: &&Id| id.sequence != Sequence::ZERO && id.sequence != Sequence::MAX;
         self.ids.iter().filter(is_stored).filter(move |id| self.end_of(id.timestamp) > now)
     }
@@ -203,7 +216,7 @@ impl Dedupe {
     }
 
     fn insert(&mut self, id: Id) {
-        if self.window <= 0 || self.max == 0 {
+        if self.window <= 0 {
             return;
         }
         self.make_room();
@@ -221,11 +234,7 @@ impl Dedupe {
     /// Makes room for one more id.
     fn make_room(&mut self) {
         let count = self.ids.len();
-        let is_full = count == self.ids.capacity();
-        if count >= self.max || is_full && count >= MIN_IDS && !self.may_grow {
-            self.dropped = self.dropped.max(self.ids.front().map(|id| id.timestamp));
-            self.forget_oldest();
-        } else if is_full && count >= MIN_IDS {
+        if count == self.ids.capacity() && count >= SMALL {
             // Doubling would take far more than the ledger has admitted.
             self.ids.reserve_exact(count / 8);
         }
@@ -242,7 +251,7 @@ impl Dedupe {
     /// Releases the memory of expired ids, once they were the majority.
     fn shrink(&mut self) {
         let count = self.ids.len();
-        if count * 2 < self.ids.capacity() && (count == 0 || self.ids.capacity() > MIN_IDS) {
+        if count * 2 < self.ids.capacity() && (count == 0 || self.ids.capacity() > SMALL) {
             self.ids.shrink_to(count + count / 8);
             self.places.shrink_to(count, rehasher(self.key, &self.ids, self.gone));
         }
@@ -286,7 +295,7 @@ mod tests {
 
     #[test]
     fn an_id_is_known_for_the_window() {
-        let mut dedupe = Dedupe::new(3, 0, 10);
+        let mut dedupe = Dedupe::new(3, 0);
         dedupe.propose(b"a", 5 * SECOND);
         assert_eq!(dedupe.find(b"a", 6 * SECOND), Some(Seen::InFlight));
         dedupe.store(b"a", Sequence::new(9), 5 * SECOND);
@@ -298,7 +307,7 @@ mod tests {
 
     #[test]
     fn ids_in_flight_leave_with_the_leadership() {
-        let mut dedupe = Dedupe::new(3, 0, 10);
+        let mut dedupe = Dedupe::new(3, 0);
         dedupe.store(b"kept", Sequence::new(1), 0);
         dedupe.propose(b"a", 1);
         dedupe.propose(b"b", 2);
@@ -318,20 +327,15 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_is_forgotten_at_the_bound() {
-        let mut dedupe = Dedupe::new(3, 0, 2);
-        for (number, id) in [b"a", b"b", b"c"].iter().enumerate() {
-            dedupe.store(*id, Sequence::new(number as u64 + 1), 0);
-        }
-        assert_eq!((dedupe.find(b"a", 0), dedupe.places.len()), (None, 2));
-        let mut none = Dedupe::new(3, -1, 2);
+    fn a_negative_window_keeps_no_id() {
+        let mut none = Dedupe::new(3, -1);
         none.store(b"a", Sequence::new(1), 0);
         assert_eq!(none.find(b"a", 0), None);
     }
 
     #[test]
     fn ids_that_stay_are_found_after_memory_was_given_back() {
-        let mut dedupe = Dedupe::new(3, 0, usize::MAX);
+        let mut dedupe = Dedupe::new(3, 0);
         let id = |number: u64| format!("id {number}");
         for number in 1..=5000 {
             let time = if number <= 4900 { 0 } else { SECOND };
@@ -352,7 +356,7 @@ mod tests {
 
         #[test]
         fn it_does_what_a_map_does(ids in prop::collection::vec((0..300_u32, 0..40_i64), 1..3000)) {
-            let mut dedupe = Dedupe::new(3, 1000, usize::MAX);
+            let mut dedupe = Dedupe::new(3, 1000);
             let mut model = BTreeMap::new();
             let mut now = 0;
             for (number, (id, wait)) in ids.into_iter().enumerate() {

@@ -341,8 +341,7 @@ impl Stream {
     ) -> Self {
         complete(&mut config);
         let key = context.random.bits();
-        let ids = context.limits.dedupe_ids;
-        let mut contents = Contents::new(group, sync_subject(name), key, &config, ids);
+        let mut contents = Contents::new(group, sync_subject(name), key, &config);
         contents.index.count_work(context.common.work.meter.clone());
         Self {
             group,

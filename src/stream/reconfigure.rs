@@ -218,7 +218,7 @@ impl Contents {
         let incarnation = configured.config.metadata.remove(INCARNATION);
         self.incarnation = incarnation.or(self.incarnation.take());
         let config = &configured.config;
-        self.dedupe.set_window(config.duplicate_window);
+        self.dedupe.set_window(super::dedupe::window_of(config));
         self.retention = super::retention::limits::RetentionLimits::of(config);
         self.lifetimes.change(config, &self.index);
         self.schedules.set_enabled(config.allow_msg_schedules);

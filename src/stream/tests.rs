@@ -52,7 +52,7 @@ pub(super) fn with_replica(messages: u64, test: impl FnOnce(&mut Turn<'_, '_>)) 
         stored: Stored::default(),
     };
     let sync = Subject::from_static("$JSC.SYNC.abcdefgh");
-    let contents = &mut Contents::new(GroupId(0), sync, 1, &config(), 16);
+    let contents = &mut Contents::new(GroupId(0), sync, 1, &config());
     assert!((1..=messages).map(view).all(|it| contents.add(it.sequence, &it, Fields::NONE)));
     let [n1, n2, n3] = ["n1", "n2", "n3"].map(PeerId::from_name);
     let peers = &Peers { leader: Some(n2), ..Peers::new(n1, &[n2, n3]) };

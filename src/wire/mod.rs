@@ -117,7 +117,7 @@ pub use ext::comparison::{Comparison, ComparisonMessage};
 pub use ext::configure_stream::ConfigureStream;
 pub(crate) use ext::control;
 pub(crate) use ext::elections::{Election, Elections};
-pub(crate) use ext::message_ids::{ID_BYTES, KnownId, MessageIds, Omitted};
+pub(crate) use ext::message_ids::{ID_BYTES, KnownId, MAX_IDS, MessageIds};
 pub use ext::range_digest::RangeDigest;
 pub(crate) use ext::record_request::RecordRequest;
 pub(crate) use ext::resend;

@@ -236,3 +236,41 @@ fn a_full_bucket_with_a_history_takes_the_deletion_of_a_key() {
     ok(publish(&mut servers, "K.0", "KV-Operation: DEL", 0));
     assert_names_budget(&publish(&mut servers, "K.0", "KV-Operation: DEL", 100_000));
 }
+
+#[test]
+fn a_follower_without_room_stops_new_subjects_and_schedules_until_it_has_room_or_is_down() {
+    for fields in ["", "Nats-TTL: 1h"] {
+        let mut servers = with_budget(3);
+        servers.js_create(
+            json!({ "name": "S", "subjects": ["s.>"], "num_replicas": 3, "allow_msg_ttl": true }),
+        );
+        let follower = servers.follower("S");
+        let grow = |servers: &mut Servers, number: u64| match fields {
+            "" => publish(servers, &format!("s.{number}.{}", "x".repeat(900)), "", 1),
+            _ => publish(servers, "s.known", fields, 1),
+        };
+        ok(publish(&mut servers, "s.known", "", 1));
+        occupy(&mut servers, follower, BUDGET);
+        let count = until_refused(100_000, |number| grow(&mut servers, number));
+        ok(publish(&mut servers, "s.known", "", 1));
+        servers.wait(SECOND * 60);
+        assert_names_budget(&grow(&mut servers, count));
+
+        occupy(&mut servers, follower, 0);
+        ok(grow(&mut servers, count));
+        occupy(&mut servers, follower, BUDGET);
+        until_refused(3, |number| grow(&mut servers, count + 1 + number));
+        servers.stop(follower);
+        servers.wait(SECOND * 10);
+        ok(grow(&mut servers, count + 10));
+    }
+}
+
+#[test]
+fn a_full_stream_still_answers_a_repetition() {
+    let mut servers = with_budget(1);
+    servers.js_create(json!({ "name": "S", "storage": "memory" }));
+    ok(publish(&mut servers, "S", "Nats-Msg-Id: a", 1));
+    until_refused(1000, |_| publish(&mut servers, "S", "", 100_000));
+    assert_eq!(publish(&mut servers, "S", "Nats-Msg-Id: a", 100_000)["duplicate"], true);
+}

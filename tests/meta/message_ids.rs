@@ -1,4 +1,4 @@
-//! A message id is known for its whole duplicate window, or the server says that it is not.
+//! A message id is known for its whole duplicate window. A stream without room for one refuses its publish.
 
 use jetwake::ids::{ByteCount, GroupName};
 use jetwake::ledger::Part;
@@ -100,51 +100,97 @@ fn a_start_recalls_no_id_of_a_message_that_the_log_has_but_the_stream_rejected()
     assert_eq!(seen, [(Some(1), true), (Some(5), false), (Some(2), true), (Some(3), true)]);
 }
 
+/// Publishes messages with these ids, and without waiting for each.
+fn publish_many(servers: &mut Servers, ids: std::ops::Range<u64>) {
+    for id in ids {
+        servers.client_queue("S", "", &format!("NATS/1.0\r\nNats-Msg-Id: {id}\r\n\r\n"), "x");
+        if id % 500 == 499 {
+            servers.run();
+        }
+    }
+}
+
 #[test]
-fn a_window_that_a_limit_shortens_is_reported_once_and_for_as_long_as_it_is_short() {
-    type Limit = fn(&mut Servers);
-    let limits: [(&str, Limit, Limit); 3] = [
-        ("dedupe_ids", |servers| servers.servers[0].config.limits.dedupe_ids = 1000, |_| {}),
-        (
-            "memory budget",
-            |servers| servers.servers[0].setup.memory_budget = Some(ByteCount::new(1 << 20)),
-            |_| {},
-        ),
-        (
-            "snapshot",
-            |servers| servers.servers[0].config.limits.snapshot = ByteCount::new(100_000),
-            |servers| {
-                snapshot_all(servers);
-                servers.restart();
-                servers.await_stream_leader("S");
-            },
-        ),
+fn a_stream_without_room_on_any_replica_refuses_new_ids_and_knows_the_old_ones() {
+    let limits: [fn(&mut Servers, usize); 2] = [
+        |servers, at| servers.servers[at].config.limits.dedupe_ids = 1000,
+        |servers, at| servers.servers[at].setup.memory_budget = Some(ByteCount::new(2 << 20)),
     ];
-    for (cause, before, after) in limits {
-        let mut servers = Servers::serving(1);
-        before(&mut servers);
+    for (row, (limit, count)) in limits.iter().flat_map(|it| [(it, 1), (it, 3)]).enumerate() {
+        let mut servers = Servers::serving(count);
+        let short = count - 1;
+        limit(&mut servers, short);
         servers.restart_as_they_are();
         create(&mut servers, json!({ "max_msgs": 1 }));
-        for id in 0..40_000 {
-            servers.client_queue("S", "", &format!("NATS/1.0\r\nNats-Msg-Id: {id}\r\n\r\n"), "x");
-            if id % 500 == 499 {
-                servers.run();
-            }
+        if count > 1 && servers.stream_leader("S") == Some(short) {
+            ok(servers.js("STREAM.LEADER.STEPDOWN.S", ""));
+            servers.wait(Duration::from_secs(5));
         }
-        after(&mut servers);
-        assert_eq!(publish(&mut servers, "39999")["duplicate"], true, "{cause}");
-        assert_eq!(publish(&mut servers, "0")["seq"], 40_001, "{cause}");
-        assert!(
-            matches!(&servers.short_windows[..], [only] if only.contains(cause)),
-            "{:?}",
-            servers.short_windows
-        );
-        assert_eq!(MemoryUse::of(servers.node(0)).short_windows, 1);
+        publish_many(&mut servers, 0..40_000);
+        assert_eq!(publish(&mut servers, "0")["duplicate"], true, "row {row}");
+        let refusal = publish(&mut servers, "new");
+        assert!(refusal.to_string().contains("no room for more ids"), "row {row}: {refusal}");
+        ok(publish_with(&mut servers, "No-Id: x"));
 
-        servers.wait(HOUR + Duration::from_secs(2));
-        servers.handle(0, Event::DeadlineReached);
-        let idle = MemoryUse::of(servers.node(0));
-        assert_eq!((idle.short_windows, idle.ledger.held()[Part::Ids] >> 10), (0, 0), "{cause}");
+        // Another stream is not held up.
+        servers.js_create(json!({ "name": "T", "num_replicas": count }));
+        let other = servers.request("T", "NATS/1.0\r\nNats-Msg-Id: 0\r\n\r\n", "x").unwrap();
+        ok(nats::json(&other));
+
+        servers.wait(HOUR + Duration::from_secs(5));
+        servers.handle(short, Event::DeadlineReached);
+        let held = MemoryUse::of(servers.node(short)).ledger.held()[Part::Ids];
+        assert!(held < 2048, "row {row}: {held}");
+        assert_eq!(ok(publish(&mut servers, "0"))["duplicate"], Value::Null, "row {row}");
+    }
+}
+
+#[test]
+fn restarts_and_catchups_carry_more_ids_than_fit_into_one_message() {
+    type Fault = fn(&mut Servers);
+    let faults: [(&str, Fault); 3] =
+        [("file", Servers::restart), ("file", replace_each), ("memory", restart_in_turn)];
+    for (row, (storage, fault)) in faults.into_iter().enumerate() {
+        let mut servers = Servers::serving(3);
+        for server in &mut servers.servers {
+            server.config.limits.snapshot = ByteCount::new(100_000);
+        }
+        servers.restart_as_they_are();
+        create(&mut servers, json!({ "storage": storage, "max_msgs": 1 }));
+        publish_many(&mut servers, 0..20_000);
+        snapshot_all(&mut servers);
+        fault(&mut servers);
+        servers.await_stream_leader("S");
+        for id in [0, 9_999, 19_999] {
+            let expected = json!({ "stream": "S", "seq": id + 1, "duplicate": true });
+            assert_eq!(publish(&mut servers, &id.to_string()), expected, "row {row}");
+        }
+    }
+}
+
+#[test]
+fn every_replica_knows_the_id_of_a_message_that_an_interest_stream_has_skipped() {
+    let step_down: fn(&mut Servers) = |servers| {
+        ok(servers.js("STREAM.LEADER.STEPDOWN.S", ""));
+        servers.wait(Duration::from_secs(5));
+    };
+    for (row, fault) in [step_down, Servers::restart].into_iter().enumerate() {
+        let mut servers = Servers::serving(3);
+        create(
+            &mut servers,
+            json!({ "retention": "interest", "max_msgs": 1, "subjects": ["S", "kept"] }),
+        );
+        servers.js_consumer(
+            "S",
+            "C",
+            json!({ "filter_subject": "kept", "ack_policy": "explicit" }),
+        );
+        ok(servers.js_publish("kept", "x"));
+        assert_eq!(publish(&mut servers, "a")["seq"], 2);
+        fault(&mut servers);
+        servers.await_stream_leader("S");
+        let expected = json!({ "stream": "S", "seq": 2, "duplicate": true });
+        assert_eq!(publish(&mut servers, "a"), expected, "row {row}");
     }
 }
 

@@ -95,8 +95,6 @@ pub(crate) struct Rig {
     pub(crate) went_back: usize,
     /// The size of the last membership that each server has reported as committed.
     pub(crate) reported_members: BTreeMap<usize, usize>,
-    /// The reports that a duplicate window is short.
-    pub(crate) short_windows: Vec<String>,
     /// The inboxes for which the nodes have asked for credit.
     pub(crate) asked: Vec<Bytes>,
     /// The responses to resets of consumers that have reached each server.
@@ -285,7 +283,6 @@ impl Rig {
             }
             (Some(META), Report::SnapshotRefused(_)) => self.refused_snapshots += 1,
             (_, Report::WentBack { .. }) => self.went_back += 1,
-            (_, Report::ShortWindow(why)) => self.short_windows.push(why.clone()),
             (_, Report::Differs { .. }) => panic!("{group:?}: {report:?}"),
             // A removed member may respond once more.
             (_, Report::StoodAside(_) | Report::Refused { .. })

@@ -187,16 +187,7 @@ impl Scrape {
 
     fn memory(&self, out: &mut Families) {
         let MemoryUse {
-            budget,
-            streams,
-            logs,
-            buffers,
-            caches,
-            catchups,
-            is_short,
-            ledger,
-            short_windows,
-            ..
+            budget, streams, logs, buffers, caches, catchups, is_short, ledger, ..
         } = self.sample.memory;
         let clients = self.listener.as_ref().and_then(|varz| varz["client_memory"].as_u64());
         let parts = [
@@ -224,11 +215,6 @@ impl Scrape {
             "memory_ledger_bytes",
             "Bytes that the memory ledger counts for a part.",
             Part::ALL.iter().map(|part| ([("part", part.name())], ledger.held()[*part])),
-        );
-        out.gauge(
-            "short_duplicate_windows",
-            "Streams that keep message ids for less than their duplicate window.",
-            [([], short_windows)],
         );
         out.gauge("memory_short", "1 while the budget slows publishers.", [([], is_short.into())]);
     }

@@ -52,21 +52,19 @@ async fn the_default_max_memory_store_follows_the_budget() {
 }
 
 #[tokio::test]
-async fn a_short_duplicate_window_shows_in_the_log_the_metrics_and_the_health_report() {
+async fn a_full_duplicate_window_refuses_new_ids_and_shows_in_the_health_report() {
     let mut servers = Servers::new();
     servers.start(0, "jetstream {}", &["--limit", "dedupe_ids=2"]).await;
     let client = servers.client(0).await;
     create_orders(&client, 1).await;
-    for id in ["a", "b", "c"] {
-        assert_eq!(servers.get(0, "/healthz").await.1["warnings"], serde_json::Value::Null);
+    assert_eq!(servers.get(0, "/healthz").await.1["warnings"], serde_json::Value::Null);
+    for (id, said) in [("a", "seq"), ("b", "seq"), ("c", "dedupe_ids"), ("a", r#""duplicate""#)] {
         let mut headers = async_nats::HeaderMap::new();
         headers.insert("Nats-Msg-Id", id);
-        client.request_with_headers("orders.a", headers, "x".into()).await.unwrap();
+        let response = client.request_with_headers("orders.a", headers, "x".into()).await.unwrap();
+        assert_contains(String::from_utf8_lossy(&response.payload), said);
     }
-    servers.logs(0, "cannot keep its message ids for the whole duplicate_window").await;
     let health = servers.get(0, "/healthz").await.1;
     assert_eq!(health["status"], "ok");
-    assert_contains(health["warnings"][0].to_string(), "ORDERS: message ids");
-    let metrics = http_get(&servers.ports.address(3), "/metrics").await;
-    assert_contains(&metrics, "jetwake_short_duplicate_windows 1");
+    assert_contains(health["warnings"][0].to_string(), "ORDERS: new message ids are refused");
 }

@@ -11,22 +11,37 @@ use bytes::Bytes;
 
 use super::leader::CatchupSender;
 use crate::command::Report;
-use crate::ids::Index;
-use crate::raft::Load;
-use crate::raft::snapshot::Effect;
+use crate::ids::{GroupName, Index};
+use crate::raft::snapshot::{Effect, InlineSnapshot};
+use crate::raft::{Load, Position};
 use crate::wire::{SnapshotId, TransferMessage};
 
 /// Maximum concurrent chunk reads for one follower, and so the maximum that a follower requests.
 pub(crate) const MAX_CHUNK_READS: usize = 16;
 
 /// A snapshot that was offered to a follower and has not been fully transferred.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct OutgoingTransfer {
     pub(super) snapshot: SnapshotId,
     /// The follower's last record.
     pub(super) from: Index,
     /// The number of chunks being read.
     pub(super) reading: usize,
+    /// The file, if the chunks are not read from the disk.
+    pub(super) file: Option<Bytes>,
+}
+
+impl OutgoingTransfer {
+    /// The transfer of a snapshot in memory to a follower whose log ends at `from`.
+    pub(super) fn from_memory(
+        snapshot: &InlineSnapshot,
+        group: &GroupName,
+        from: Index,
+    ) -> Option<Self> {
+        let (file, Position { index, term }) = (snapshot.encode(group), snapshot.position);
+        let id = SnapshotId { index, term, length: file.len() as u64, seal: *file.last_chunk()? };
+        Some(Self { snapshot: id, from, reading: 0, file: Some(file) })
+    }
 }
 
 impl CatchupSender<'_, '_> {
@@ -46,13 +61,18 @@ impl CatchupSender<'_, '_> {
         }
         let transfer = session.transfer.as_mut()?;
         let bytes = bytes.min(max).min(id.length.saturating_sub(offset));
+        let newest = if transfer.file.is_some() { Some(transfer.snapshot) } else { newest };
         if Some(id) != newest {
-            let (inbox, offered) = (session.inbox.clone(), *transfer);
-            if Some(offered.snapshot) != newest {
+            let (inbox, offered, from) = (session.inbox.clone(), transfer.snapshot, transfer.from);
+            if Some(offered) != newest {
                 // The new snapshot may be small enough for a single message.
-                return self.start(offered.from, inbox);
+                return self.start(from, inbox);
             }
-            self.send(self.offer(offered.snapshot));
+            self.send(self.offer(offered));
+        } else if let Some(file) = transfer.file.as_ref().filter(|_| bytes > 0) {
+            // The range lies within the file, whose length is that of the id.
+            let bytes = file.slice(offset as usize..(offset + bytes) as usize);
+            self.send(self.env.view.transfer(id, TransferMessage::Part { offset, bytes }));
         } else if bytes > 0 && transfer.reading < MAX_CHUNK_READS {
             transfer.reading += 1;
             let purpose = Load::CatchupChunk { peer: self.peer, snapshot: id, offset };

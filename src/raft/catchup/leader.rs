@@ -81,7 +81,7 @@ impl CatchupSession {
     }
 
     fn is_reading(&self) -> bool {
-        self.loading.is_some() || self.transfer.is_some_and(|it| it.reading > 0)
+        self.loading.is_some() || self.transfer.as_ref().is_some_and(|it| it.reading > 0)
     }
 
     /// Whether one more record may be sent. A lagging follower must not receive records more slowly
@@ -182,11 +182,20 @@ impl CatchupSender<'_, '_> {
             let snapshot = self.snapshots.newest()?;
             next = snapshot.position.index.next();
             match &snapshot.body {
+                Body::InMemory(data)
+                    if subject::takes_parts(&inbox)
+                        && self.ids_exceed_message(data, &snapshot.peer_state) =>
+                {
+                    let snapshot = snapshot.inline()?;
+                    transfer = OutgoingTransfer::from_memory(&snapshot, self.env.view.name, index);
+                    opening = Some(self.offer(transfer.as_ref()?.snapshot));
+                }
                 Body::InMemory(_) => opening = Some(self.encode(&snapshot.inline()?)),
                 Body::OnDisk(_) if subject::takes_parts(&inbox) => {
                     let snapshot = self.snapshots.newest_on_disk()?;
                     opening = Some(self.offer(snapshot));
-                    transfer = Some(OutgoingTransfer { snapshot, from: index, reading: 0 });
+                    transfer =
+                        Some(OutgoingTransfer { snapshot, from: index, reading: 0, file: None });
                 }
                 Body::OnDisk(stored) if stored.length > self.env.max_inline_data() => {
                     self.report_too_large(snapshot.position.index);
@@ -261,10 +270,18 @@ impl CatchupSender<'_, '_> {
         self.send(payload);
     }
 
-    /// Encodes a snapshot as one message, as nats-server does.
+    /// Whether a stream's snapshot needs more than one message.
+    fn ids_exceed_message(&self, data: &Bytes, peer_state: &Bytes) -> bool {
+        self.snapshots.form.has_ids()
+            && (data.len() + peer_state.len()) as u64 > self.env.max_inline_data()
+    }
+
+    /// Encodes a snapshot as one message, as nats-server does. That cannot read message ids. A follower
+    /// of release 0.4.0 can, but takes no chunks of a stream's snapshot.
     fn encode(&self, InlineSnapshot { position, peer_state, data }: &InlineSnapshot) -> Bytes {
         let View { me, term, log, .. } = *self.env.view;
-        let lacks_ids = self.snapshots.may_have_ids && !self.env.view.has_only_jetwake_members;
+        let lacks_ids = self.snapshots.form.has_ids() && !self.env.view.has_only_jetwake_members
+            || self.ids_exceed_message(data, peer_state);
         let data = if lacks_ids { &ConfigureStream::without_message_ids(data) } else { data };
         let takes_elections = self.env.fitness.is_upgraded(self.peer) == Some(true);
         let peer_state = if takes_elections { peer_state } else { Elections::split(peer_state).0 };

@@ -1,6 +1,7 @@
 //! Snapshots: taken from the state machine to compact the log, or received from the leader to
 //! replace it. Small snapshots are kept in memory. A large snapshot of a plain group stays on disk
-//! and is handled in chunks, which the public API calls parts.
+//! and is handled in chunks, which the public API calls parts. A stream's stays in memory, and is sent in
+//! chunks if its message ids make it too large for one message.
 //!
 //! A snapshot is durable before any record that it covers is removed, and is verified (length,
 //! hash, and that the state machine can decode it) before it replaces anything. An older snapshot
@@ -44,10 +45,8 @@ const MESSAGE_HEAD: u64 = 128;
 /// A member's current snapshot, and the work in progress on snapshots.
 #[derive(Debug)]
 pub(crate) struct Snapshots {
-    /// Whether they are a stream's, whose message ids a nats-server cannot read.
-    pub(super) may_have_ids: bool,
     group: GroupId,
-    form: StateForm,
+    pub(super) form: StateForm,
     /// The newest durable snapshot, or the leader's snapshot while it is being written.
     current: Option<Snapshot>,
     task: SnapshotTask,
@@ -180,7 +179,7 @@ impl InlineSnapshot {
         Ok(Self { position, peer_state: file.peer_state, data: file.data })
     }
 
-    pub(super) fn encode(&self, group: &GroupName) -> Bytes {
+    pub(crate) fn encode(&self, group: &GroupName) -> Bytes {
         let Position { index: last_index, term: last_term } = self.position;
         let (peer_state, data) = (self.peer_state.clone(), self.data.clone());
         RaftSnapshot { last_term, last_index, peer_state, data }.to_bytes(group)
@@ -222,8 +221,8 @@ impl Env<'_> {
         file.min(message).saturating_sub(peers)
     }
 
-    pub(super) fn check_size(&self, data: &Bytes) -> Result<(), SnapshotRefusal> {
-        let (found, limit) = (data.len() as u64, self.max_inline_data());
+    pub(super) fn check_size(&self, found: u64) -> Result<(), SnapshotRefusal> {
+        let limit = self.max_inline_data();
         if found > limit { Err(SnapshotRefusal::TooLarge { limit, found }) } else { Ok(()) }
     }
 }
@@ -232,18 +231,7 @@ impl Snapshots {
     pub(super) fn new(group: GroupId, form: StateForm) -> Self {
         let (current, task, last_checkpoint, to_restore, restore, incoming) = Default::default();
         let loads = Loads::default();
-        Self {
-            group,
-            form,
-            may_have_ids: false,
-            current,
-            task,
-            last_checkpoint,
-            to_restore,
-            restore,
-            incoming,
-            loads,
-        }
+        Self { group, form, current, task, last_checkpoint, to_restore, restore, incoming, loads }
     }
 
     pub(super) fn set_current(&mut self, snapshot: Option<Snapshot>) {
@@ -308,7 +296,7 @@ impl Snapshots {
 
     /// Checks that a local snapshot could be read back.
     pub(super) fn check(&self, env: &Env<'_>, data: &Bytes) -> Result<(), SnapshotRefusal> {
-        env.check_size(data)?;
+        env.check_size(self.form.limited_len(data))?;
         self.form.check(data, env.limits).map_err(|it| SnapshotRefusal::Unreadable(format!("{it}")))
     }
 

@@ -4,16 +4,19 @@
 //! The group's state does not change until the entire file is durable, has been read back, and
 //! matches its hash. An interrupted transfer resumes if any leader offers the same file again, as
 //! identified by its hash. Otherwise it starts over.
+//!
+//! A stream keeps its snapshot in memory, so it assembles the chunks there, and then goes on as if they
+//! had been one message.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::verify::ReadbackCheck;
-use super::{Effect, Origin, SnapshotTask, Snapshots};
+use super::{Effect, InlineSnapshot, Origin, SnapshotTask, Snapshots};
 use crate::command::{LogChange, Report, SnapshotRefusal};
 use crate::ids::{Index, WriteId};
 use crate::internal::outbox::Outbox;
@@ -49,6 +52,8 @@ pub(crate) struct IncomingTransfer {
     /// The chunk writes that are not durable yet, each with its end offset.
     writing: VecDeque<(WriteId, u64)>,
     durable: u64,
+    /// The data so far, if the chunks are not written.
+    assembled: Option<BytesMut>,
 }
 
 impl IncomingTransfer {
@@ -73,7 +78,11 @@ impl Snapshots {
         match transfer.body {
             TransferMessage::Offer { part } => self.take_offer(env, active, id, part),
             TransferMessage::Part { offset, bytes } => {
-                self.receive_chunk(env, id, offset, bytes).map(|()| None)
+                self.receive_chunk(env, id, offset, bytes)?;
+                if self.form.has_ids() {
+                    self.request_chunks(env, active);
+                }
+                Ok(None)
             }
             TransferMessage::Request { .. } => Ok(None),
         }
@@ -92,7 +101,7 @@ impl Snapshots {
             .view
             .log
             .needs_snapshot(Position { index: id.index, term: id.term }, env.view.term)?;
-        if !is_needed || !matches!(self.form, StateForm::InParts) {
+        if !is_needed || matches!(self.form, StateForm::Whole(_)) {
             return Ok(None);
         }
         if found > limit {
@@ -144,6 +153,7 @@ impl Snapshots {
             early: SortedMap::new(),
             writing: VecDeque::new(),
             durable: 0,
+            assembled: self.form.has_ids().then(BytesMut::new),
         }));
         let what = format!("receiving snapshot {} in chunks of {part} bytes", id.index);
         env.out.report(self.group, Report::Catchup(what));
@@ -220,15 +230,39 @@ impl Snapshots {
             && let at = incoming.reader.read()
             && let Some(part) = incoming.early.remove(&at)
         {
-            if let Err(error) = incoming.reader.push(&part) {
-                self.discard_incoming(env.out);
-                return Err(error.into());
-            }
+            let data = match incoming.reader.push(&part) {
+                Ok(data) => data,
+                Err(error) => {
+                    self.discard_incoming(env.out);
+                    return Err(error.into());
+                }
+            };
             let end = incoming.reader.read();
+            if let Some(assembled) = &mut incoming.assembled {
+                assembled.extend_from_slice(&data);
+                incoming.durable = end;
+                continue;
+            }
             let write = env.out.write(self.group, LogChange::SnapshotPart { offset: at, part });
             incoming.writing.push_back((write, end));
         }
         Ok(())
+    }
+
+    /// Takes a snapshot whose last chunk has arrived in memory, and verifies its hash.
+    pub(crate) fn take_assembled(
+        &mut self,
+        active: &mut ActiveCatchup,
+    ) -> Result<Option<InlineSnapshot>, WireError> {
+        let whole = self.incoming.take_if(|it| it.assembled.is_some() && it.reader.is_complete());
+        let Some(IncomingTransfer { reader, assembled: Some(data), .. }) = whole.map(|it| *it)
+        else {
+            return Ok(None);
+        };
+        let (head, _) = reader.finish()?;
+        active.phase = Phase::Snapshot(head.last_index);
+        let position = Position { index: head.last_index, term: head.last_term };
+        Ok(Some(InlineSnapshot { position, peer_state: head.peer_state, data: data.freeze() }))
     }
 
     /// Discards an invalid snapshot. It is requested again once the catchup has stalled.

@@ -30,10 +30,6 @@ impl Publisher<'_> {
     pub(in crate::stream) fn skipped(&mut self, context: &mut Context<'_>, proposed: Sequence) {
         let Some(request) = self.leadership.message_applied(proposed) else { return };
         let sequence = self.contents.index.last();
-        // The log does not have the id, so only this leader knows it.
-        if let Some(id) = self.leadership.deferred.take_skipped(proposed) {
-            self.contents.dedupe.store(&id, sequence, context.wall_time().as_timestamp());
-        }
         self.replies.acknowledge(context, request, sequence, (Fields::NONE, &[]));
     }
 

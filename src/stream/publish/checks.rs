@@ -146,7 +146,11 @@ impl Checks<'_> {
         let Published { subject, header, payload, origin } = message;
         let length = header.len() as u64 + payload.len() as u64;
         self.check_publish(context, (subject, *origin), length)?;
-        self.check_memory_with(context, (subject, header), length)
+        // A repetition takes no memory. The check of the header answers it.
+        let now = context.wall_time().as_timestamp();
+        let known = || self.contents.dedupe.peek(header::field(header, header::MESSAGE_ID)?, now);
+        let checked = self.check_memory_with(context, (subject, header), length);
+        checked.or_else(|error| known().map(drop).ok_or(error))
     }
 
     /// Like [`check_message`](Self::check_message), from the length of the header and the payload.
@@ -292,16 +296,13 @@ impl Checks<'_> {
         if staged.ids.contains(id) {
             return Err(ApiError::ATOMIC_PUBLISH_CONTAINS_DUPLICATE_MESSAGE.into());
         }
-        // A stream with origins has no default window, because their ids are unrelated.
-        let has_window = self.config.duplicate_window != 0 || !self.config.has_origins();
-        inject_bug!(context.limits, SourcesDropEqualIds, has_window = true);
-        if !has_window {
-            return Ok(());
-        }
+        inject_bug!(context.limits, SourcesDropEqualIds, {
+            self.contents.dedupe.set_window(self.config.duplicate_window);
+        });
         match self.contents.dedupe.find(id, context.wall_time().as_timestamp()) {
             Some(Seen::Stored(sequence)) => Err(Refusal::Duplicate(sequence)),
             Some(Seen::InFlight) => Err(ApiError::STREAM_DUPLICATE_MESSAGE_CONFLICT.into()),
-            None => Ok(()),
+            None => Ok(self.check_room_for_id(context)?),
         }
     }
 

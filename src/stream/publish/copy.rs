@@ -144,6 +144,9 @@ impl Publisher<'_> {
         }
         let Message { subject, header, payload, .. } = message;
         self.checks().check_configured(header.len() + payload.len())?;
+        if header::field(header, header::MESSAGE_ID).is_some() {
+            self.checks().check_room_for_id(context)?;
+        }
         if self.config.retention == RetentionPolicy::Interest {
             let [subject, header, payload] = [subject, header, payload].map(Bytes::clone);
             let published = Published { subject, header, payload, origin: Origin::Source };

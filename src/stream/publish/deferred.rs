@@ -9,21 +9,21 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::batch::{Origin, Published};
+use super::batch::Published;
 use super::checks::Staged;
 use super::copy::NotCopied;
 use super::counter::Waiting;
 use super::header::{self, Trace};
 use super::inflight::{Flight, PendingKind};
-use super::{Entry, Proposal, Publisher};
+use super::{Proposal, Publisher};
 use crate::ids::{RequestId, Sequence};
 use crate::internal::context::Context;
-use crate::internal::sorted::SortedMap;
+use crate::stream::dedupe::hash;
 use crate::stream::index::{Filters, message_size};
 use crate::stream::retention::limits::RetentionLimits;
 use crate::stream::schedule::cannot_fire;
 use crate::time::{Duration, Time};
-use crate::wire::{ApiError, DiscardPolicy, RetentionPolicy};
+use crate::wire::{ApiError, DiscardPolicy, KnownId, RetentionPolicy, StreamMessageView};
 
 /// The time after which a waiting publish is refused.
 const MAX_WAIT: Duration = Duration::from_secs(1);
@@ -69,8 +69,6 @@ pub(crate) struct Deferred {
     last_unwanted: Option<Sequence>,
     /// The bytes of such publishes since the stream last had none.
     unwanted_bytes: u64,
-    /// The message ids of the skips in flight, by proposed sequence.
-    skipped: SortedMap<Sequence, Bytes>,
 }
 
 impl Deferred {
@@ -108,11 +106,6 @@ impl Deferred {
     /// The number of the first barrier that begins from now on.
     pub(crate) const fn next_barrier(&self) -> u64 {
         self.barriers_begun + 1
-    }
-
-    /// Takes the message id of a skip that is being applied.
-    pub(super) fn take_skipped(&mut self, proposed: Sequence) -> Option<Bytes> {
-        self.skipped.remove(&proposed).filter(|id| !id.is_empty())
     }
 
     /// Records that a barrier was passed.
@@ -354,18 +347,18 @@ impl Publisher<'_> {
     }
 
     /// The proposal of an entry that takes a message's sequence and stores nothing.
-    fn skip(&mut self, request: RequestId, message: &Published, time: i64) -> Proposal {
+    fn skip(&self, request: RequestId, message: &Published, time: i64) -> Proposal {
+        let sequence = self.leadership.sequence;
         let id = header::field(&message.header, header::MESSAGE_ID);
-        let (sequence, id) =
-            (self.leadership.sequence, Bytes::copy_from_slice(id.unwrap_or_default()));
-        self.leadership.deferred.skipped.insert(sequence, id.clone());
+        let reply = id.map(|id| KnownId { hash: hash(id), sequence, timestamp: time });
+        let reply = reply.map(KnownId::to_skip_reply).unwrap_or_default();
+        let mut data = Vec::new();
+        let entry = StreamMessageView { reply: &reply, ..StreamMessageView::skip(sequence) };
+        entry.encode(&mut data).expect("no field of a skip is too long");
         let flight =
             Flight { sequence, subject: 0, bytes: 0, expected: None, adds: false, evicts: 0 };
-        let proposal = Proposal::json(Bytes::new(), Some(request), PendingKind::Message(flight));
+        let proposal = Proposal::json(data.into(), Some(request), PendingKind::Message(flight));
         let traced = Trace::of(&message.header) == Trace::WithStore;
-        let [subject, header, payload] = [const { Bytes::new() }; 3];
-        let message = Published { subject, header, payload, origin: Origin::Client };
-        let entry = Entry::Message { message, sequence, timestamp: 0 };
-        Proposal { entry, traced, id, time, ..proposal }
+        Proposal { traced, id: Bytes::copy_from_slice(id.unwrap_or_default()), time, ..proposal }
     }
 }

@@ -1,8 +1,11 @@
 //! Refuses the publishes that would make the data exceed the memory budget of the leader, or of so many
-//! followers that the others are no quorum.
+//! followers that the others are no quorum. New subjects, schedules and message ids need room on every
+//! follower that responds, because it would have to take them in its catchup anyway.
 //!
 //! A message that takes the place of another is stored all the same. So a full bucket can still be
 //! updated, and a stream that has reached its own limit goes on.
+
+use alloc::format;
 
 use super::checks::Checks;
 use super::header;
@@ -28,7 +31,8 @@ impl Checks<'_> {
         // As at the other storage limits, the last message may cross this one.
         let part = if !self.has_capacity_for(context, (0, 1)) {
             Part::Messages
-        } else if !allowed.admits(Part::Subjects) && self.contents.index.last_of(subject).is_none()
+        } else if self.lacks(context, Part::Subjects)
+            && self.contents.index.last_of(subject).is_none()
         {
             Part::Subjects
         } else {
@@ -69,13 +73,33 @@ impl Checks<'_> {
             return Ok(());
         }
         checked?;
-        let adds_timer = !context.common.allowed.admits(Part::Schedules)
+        let adds_timer = self.lacks(context, Part::Schedules)
             && (has(header::SCHEDULE) && self.contents.index.last_of(subject).is_none()
                 || has(header::TTL) && self.evicted(subject, length).is_none());
         if adds_timer && !self.replaced.on_node {
             return Err(ApiError::out_of_memory(Part::Schedules));
         }
         Ok(())
+    }
+
+    /// Checks that every replica has room for one more message id.
+    pub(super) fn check_room_for_id(&self, context: &Context<'_>) -> Result<(), ApiError> {
+        if !self.lacks(context, Part::Ids) {
+            return Ok(());
+        }
+        let error = ApiError::INSUFFICIENT_RESOURCES;
+        let text = format!(
+            "{}: the duplicate window has no room for more ids (max_memory or dedupe_ids)",
+            error.description
+        );
+        Err(ApiError { description: text.into(), ..error })
+    }
+
+    /// Whether this replica or a follower has no room for more of a part.
+    #[inline]
+    fn lacks(&self, context: &Context<'_>, part: Part) -> bool {
+        self.contents.followers_lack.contains(part)
+            || context.common.allowed.lacks(part, self.contents.ids(), context.limits)
     }
 
     /// Checks the memory for what stays of an atomic batch.

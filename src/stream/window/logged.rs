@@ -136,6 +136,8 @@ impl LoggedIds {
             let message = StreamMessageView::decode(data, &mut unpacked, limits).ok()?;
             if !message.is_skip() {
                 self.apply(Proposed::of(&message), since);
+            } else if let Some(id) = KnownId::of_skip(message.reply, message.sequence) {
+                self.apply_skip(id, since);
             }
         } else if op == Op::Purge {
             let request = StreamPurge::decode(&record.slice_ref(data), limits).ok()?.request;
@@ -147,6 +149,14 @@ impl LoggedIds {
 
     fn abandon_batch(&mut self) {
         self.failed += self.batch.1.drain(..).count() as u64;
+    }
+
+    /// Follows an entry that skips the sequence of a message with an id. That is not the stream's last id.
+    fn apply_skip(&mut self, KnownId { hash, sequence, timestamp }: KnownId, since: i64) {
+        let last_id = self.last_id;
+        let (id, expected_last_id) = (Some(hash), None);
+        self.apply(Proposed { expected: sequence, timestamp, id, expected_last_id }, since);
+        self.last_id = last_id;
     }
 
     fn apply(&mut self, message: Proposed, since: i64) {

@@ -152,6 +152,11 @@ impl ConfigureStream {
         MessageIds::decode(&snapshot[Self::length_in(snapshot)..])
     }
 
+    /// The bytes that the message ids take in a snapshot.
+    pub(crate) fn length_of_ids(snapshot: &[u8]) -> usize {
+        MessageIds::length_in(&snapshot[Self::length_in(snapshot)..])
+    }
+
     /// A snapshot without its message ids.
     pub(crate) fn without_message_ids(snapshot: &Bytes) -> Bytes {
         let (entry, state) = Self::split(snapshot);

@@ -4,17 +4,21 @@
 //! |---|---|
 //! | marker | the byte 252 |
 //! | length of the rest | 4 bytes, little-endian |
-//! | the ids that did not fit, if any | postcard of [`Omitted`], as an option |
+//! | unused | the byte 0. Release 0.4.0 may have written the byte 1, a sequence and a timestamp. |
 //! | each id | 16 bytes of hash, then the differences of its sequence and its timestamp from the last id's, as postcard's signed numbers |
 
+use alloc::vec::Vec;
+
 use bytes::{BufMut, BytesMut};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::ids::Sequence;
 
 const MARKER: u8 = 252;
 /// The usual bytes of an id.
 pub(crate) const ID_BYTES: u64 = 20;
+/// The most ids of one snapshot, so that their length has 32 bits.
+pub(crate) const MAX_IDS: u64 = 100_000_000;
 
 /// The id of a stored message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,18 +28,23 @@ pub(crate) struct KnownId {
     pub(crate) timestamp: i64,
 }
 
-/// The ids that a snapshot lacks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Omitted {
-    /// Their lowest sequence, and their latest timestamp.
-    pub(crate) first: Sequence,
-    pub(crate) timestamp: i64,
+impl KnownId {
+    /// The reply subject of an entry that skips this id's sequence. Such an entry has no header and no time.
+    pub(crate) fn to_skip_reply(self) -> Vec<u8> {
+        [&self.hash.to_le_bytes()[..], &self.timestamp.to_le_bytes()].concat()
+    }
+
+    /// Reads the result of [`to_skip_reply`](Self::to_skip_reply).
+    pub(crate) fn of_skip(reply: &[u8], sequence: Sequence) -> Option<Self> {
+        let (hash, timestamp) = reply.split_first_chunk()?;
+        let timestamp = i64::from_le_bytes(timestamp.try_into().ok()?);
+        Some(Self { hash: u128::from_le_bytes(*hash), sequence, timestamp })
+    }
 }
 
 /// The ids of a snapshot. An undecodable rest ends them, because the stream can do without.
 #[derive(Clone, Debug)]
 pub(crate) struct MessageIds<'a> {
-    pub(crate) omitted: Option<Omitted>,
     rest: &'a [u8],
     last: KnownId,
 }
@@ -46,15 +55,11 @@ fn put(buffer: &mut BytesMut, value: &impl Serialize) {
 }
 
 impl<'a> MessageIds<'a> {
-    pub(crate) fn encode(
-        omitted: Option<Omitted>,
-        ids: impl Iterator<Item = &'a KnownId>,
-        buffer: &mut BytesMut,
-    ) {
+    pub(crate) fn encode(ids: impl Iterator<Item = &'a KnownId>, buffer: &mut BytesMut) {
         buffer.put_u8(MARKER);
         buffer.put_u32_le(0);
         let (start, mut last) = (buffer.len(), KnownId::default());
-        put(buffer, &omitted);
+        buffer.put_u8(0);
         for id in ids {
             buffer.put_u128_le(id.hash);
             let step = id.sequence.get().wrapping_sub(last.sequence.get()).cast_signed();
@@ -75,9 +80,9 @@ impl<'a> MessageIds<'a> {
 
     /// Reads the ids at the start of these bytes.
     pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
-        let (omitted, rest) =
-            postcard::take_from_bytes(bytes.get(5..Self::length_in(bytes))?).ok()?;
-        Some(Self { omitted, rest, last: KnownId::default() })
+        let ids = bytes.get(5..Self::length_in(bytes))?;
+        let (_, rest) = postcard::take_from_bytes::<Option<(Sequence, i64)>>(ids).ok()?;
+        Some(Self { rest, last: KnownId::default() })
     }
 }
 

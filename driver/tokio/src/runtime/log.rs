@@ -83,7 +83,7 @@ pub(super) fn report(names: &Names, group: Option<GroupId>, in_memory: bool, rep
                 "conflict: this replica ends at {own}, and the history on {leader} at {serving}"
             );
         }
-        Report::WentBack(what) | Report::ShortWindow(what) => log!(warn, "{}", readable(what)),
+        Report::WentBack(what) => log!(warn, "{}", readable(what)),
         Report::Rescued { last, .. } => {
             log!(warn, %last, "rescued: the group continues from this replica")
         }

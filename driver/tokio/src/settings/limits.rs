@@ -29,8 +29,8 @@ const COUNTS: [&str; 18] = [
     "deleted",
 ];
 
-/// The limits that accept -1 for no limit. They limit disk space; the others protect memory.
-const OPTIONAL: [&str; 3] = ["account_bytes", "stored_bytes", "snapshot_file"];
+/// The limits that accept -1 for no limit. They limit disk space, or what the memory budget limits too.
+const OPTIONAL: [&str; 4] = ["account_bytes", "stored_bytes", "snapshot_file", "dedupe_ids"];
 
 /// Sets the timer of this name.
 ///
