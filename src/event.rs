@@ -300,7 +300,8 @@ pub enum Event {
     /// The wall clock was set back, and is now behind the monotonic time that the driver passes to
     /// the node. Until the next such event, the node subtracts the difference for message
     /// timestamps and for everything that it compares with them. Timers are not affected. Send it
-    /// after a step forward too, so that the step does not count as a consumer's inactivity.
+    /// after a step forward too, so that the step does not count as a consumer's inactivity. In a cluster,
+    /// the node then compares its clock with its peers', and follows the majority.
     WallClockBehind {
         /// The whole difference, not the change since the last event. Zero when a node starts.
         by: Duration,

@@ -35,7 +35,7 @@ use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::options::{ConfiguredStream, ServerOptions};
 use crate::raft::Members;
 use crate::subject::Subject;
-use crate::time::{Duration, Time};
+use crate::time::{Duration, Time, WallClock};
 use crate::wire::control::recovery::StuckList;
 use crate::wire::control::{ClientMessage, Control, RecoveryMessage, SleepChange, Usage};
 use crate::wire::{ApiError, ClientInfo, ConsumerConfig, GoTime, StreamConfig};
@@ -48,6 +48,8 @@ pub(crate) enum ToShard {
     Committed(Box<Committed>),
     Cluster(Box<ClusterView>),
     Liveness(Box<Liveness>),
+    /// The server's clock has stepped, or its comparison with the peers' has a new result.
+    WallClock(WallClock),
     /// No predecessor of the stream with this group serves any more.
     Release(String),
     /// The first subscription to a subject began, or the last ended, in the account with this number.

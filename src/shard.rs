@@ -83,10 +83,6 @@ impl Shard {
                 groups.deadline_reached();
                 relay.deadline_reached(groups);
             }
-            Event::WallClockBehind { .. } => {
-                groups.handle(whole(event));
-                jetstream.clock_stepped(groups);
-            }
             Event::Client(ref mut event) => {
                 jetstream.handle(groups, replace(event, ClientEvent::Disconnected))
             }
@@ -133,6 +129,10 @@ impl Shard {
                 if hands_over {
                     handover.tick(groups);
                 }
+            }
+            ToShard::WallClock(wall) => {
+                groups.set_wall_clock(wall);
+                jetstream.clock_stepped(groups);
             }
             ToShard::Release(group) => View::release(groups, &group),
             ToShard::MetaReplaced => Superseded::note_streams(groups),

@@ -43,6 +43,11 @@ impl Time {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
+    /// The nanoseconds by which this time is after `other`; negative if it is before.
+    pub(crate) const fn lead_over(self, other: Self) -> i64 {
+        self.as_timestamp() - other.as_timestamp()
+    }
+
     /// An earlier time, but none before zero.
     pub(crate) fn minus(self, duration: Duration) -> Self {
         Self(self.0.saturating_sub(duration.as_nanos().try_into().unwrap_or(u64::MAX)))
@@ -63,21 +68,37 @@ impl fmt::Display for Time {
     }
 }
 
-/// Converts between timer time, which is monotonic, and timestamp time, which may step back.
-#[derive(Clone, Copy, Debug, Default)]
+/// Converts between timer time, which is monotonic, and timestamp time, which may step back. In a cluster,
+/// timestamps follow the clocks on which most servers agree.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct WallClock {
-    /// The amount by which timestamps are behind timers.
-    pub(crate) behind: Duration,
+    /// The nanoseconds by which timestamps are behind timers.
+    pub(crate) behind: i64,
+    /// The sum of the steps back that timestamps have taken, in nanoseconds.
+    pub(crate) set_back: i64,
+    /// The timer time until which nothing may expire, because the peers have yet to confirm the clock.
+    pub(crate) doubtful_until: Time,
 }
 
 impl WallClock {
     /// The wall-clock time at this timer time.
-    pub(crate) fn at(self, time: Time) -> Time {
-        Time::ZERO + time.since(Time::ZERO + self.behind)
+    pub(crate) const fn at(self, time: Time) -> Time {
+        Time(time.0.saturating_sub_signed(self.behind))
     }
 
-    /// The timer time at which the wall clock reaches this timestamp.
+    /// The timer time at which the wall clock is known to have reached this timestamp.
     pub(crate) fn reaches(self, timestamp: i64) -> Time {
-        Time(u64::try_from(timestamp).unwrap_or(0)) + self.behind
+        let time = u64::try_from(timestamp).unwrap_or(0).saturating_add_signed(self.behind);
+        Time(time).max(self.doubtful_until)
+    }
+
+    pub(crate) fn is_doubtful(self, now: Time) -> bool {
+        now < self.doubtful_until
+    }
+
+    /// Steps the timestamps.
+    pub(crate) const fn set_behind(&mut self, behind: i64) {
+        self.set_back = self.set_back.saturating_add(behind.saturating_sub(self.behind));
+        self.behind = behind;
     }
 }

@@ -9,6 +9,7 @@
 //! * `generations` finds the disks that went back in time.
 
 mod barriers;
+mod clocks;
 mod disk_watch;
 mod evacuation;
 mod feed;
@@ -136,6 +137,7 @@ impl Coordinator {
             | Event::ConnectionRefused(_)
             | Event::MetaMembers { .. }
             | Event::ServersRemoved(_)
+            | Event::WallClockBehind { .. }
             | Event::ServerTold { .. } => Share::All,
             Event::Written { through: id } | Event::WrittenAhead(id) if out.awaits_write(id) => {
                 Share::Part
@@ -146,8 +148,7 @@ impl Coordinator {
             | Event::DiskFull(_)
             | Event::DiskExhausted(_)
             | Event::LameDuck
-            | Event::Stopping
-            | Event::WallClockBehind { .. } => Share::Part,
+            | Event::Stopping => Share::Part,
             _ => Share::None,
         }
     }
@@ -200,6 +201,7 @@ impl Coordinator {
                     self.await_shard();
                 }
             }
+            Event::WallClockBehind { by } => self.watch.clock_stepped(host, by),
             Event::DiskFull(_) => {
                 host.groups.handle(event);
                 self.api.follow(host);

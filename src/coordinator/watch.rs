@@ -6,6 +6,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::clocks::{Clocks, Voters};
 use super::lease::Lease;
 use super::ledger::Ledger;
 use crate::canary::inject_bug;
@@ -28,7 +29,7 @@ use crate::wire::StreamAssignment;
 use crate::wire::control::{Condition, Control, Pulse, Revision, Unfit, Vitals};
 
 /// An upper limit on the bytes that [`Vitals`] add to a pulse.
-const VITALS_BYTES: u64 = 213;
+const VITALS_BYTES: u64 = 223;
 /// The changes that may wait for a peer's acknowledgement: this many for each group, and for 256 more.
 const UNACKED_PER_GROUP: usize = 8;
 
@@ -50,6 +51,7 @@ pub(super) struct Watch {
     reported: Option<Unfit>,
     handover: Handover,
     lease: Lease,
+    clocks: Clocks,
     /// The time for which the server's streams have waited for the meta group.
     lapsed_for: Duration,
     /// The groups of the new streams that wait, each with the records that delete its predecessors.
@@ -75,6 +77,7 @@ impl Watch {
             reported: None,
             handover: Handover::default(),
             lease: Lease::new(Random::new(seed ^ now.as_nanos()).bits()),
+            clocks: Clocks::default(),
             lapsed_for: Duration::ZERO,
             successors: SortedMap::new(),
         }
@@ -101,6 +104,32 @@ impl Watch {
             _ => return,
         }
         self.schedule_review();
+    }
+
+    /// Follows a step of the wall clock, which is now this far behind the timers.
+    pub(super) fn clock_stepped(&mut self, host: &mut MetaHost, behind: Duration) {
+        self.clocks.step(host.groups.now, behind);
+        self.share_clock(host);
+        self.schedule_review();
+    }
+
+    /// Compares the servers' clocks, and passes a change on.
+    fn review_clock(&mut self, host: &mut MetaHost) {
+        let meta = host.group().filter(|_| has_lease(host)).map(|meta| &meta.member.raft);
+        let voters = meta.map_or(Voters { others: &[], quorum: 1 }, |raft| Voters {
+            others: raft.others(),
+            quorum: raft.members().quorum(),
+        });
+        self.clocks.review(host.groups.now, voters);
+        if self.clocks.wall() != host.groups.common.wall {
+            self.share_clock(host);
+            self.schedule_review();
+        }
+    }
+
+    fn share_clock(&self, host: &mut MetaHost) {
+        host.groups.common.wall = self.clocks.wall();
+        host.tell(ToShard::WallClock(self.clocks.wall()));
     }
 
     pub(super) fn disk_failed(&mut self) {
@@ -149,6 +178,7 @@ impl Watch {
             self.pairs.tick(groups.now, max_message, (shard.groups + 256) * UNACKED_PER_GROUP);
         self.follow_pairs(groups, outcome);
         groups.common.fitness.tick(&self.pairs);
+        self.clocks.tick(groups.now, |peer| self.pairs.is_watched(peer));
         self.has_ticked = true;
         true
     }
@@ -174,7 +204,8 @@ impl Watch {
             let lag = vitals.wall.since(groups.wall_time());
             groups.common.cluster.clock_lag = groups.common.cluster.clock_lag.max(lag);
         }
-        let age = groups.wall_time().since(vitals.wall);
+        self.clocks.note(groups.now, from, vitals.wall, vitals.clock_correction);
+        let age = groups.wall_time().lead_over(vitals.wall);
         if groups.common.fitness.clocks.entry(from).or_default().note(age) {
             self.schedule_review().clocks.push(from);
         }
@@ -201,8 +232,12 @@ impl Watch {
     fn send_pulse(&self, groups: &mut Groups, to: PeerId, pulse: Pulse) {
         let (condition, misses_recipient) = (groups.common.fitness.own, self.pairs.is_quiet(to));
         let (wall, lease) = (groups.wall_time(), self.lease.vitals(to, groups.now));
-        let revision = Revision::CURRENT;
-        let vitals = Vitals { condition, misses_recipient, wall, revision, ..lease };
+        let (revision, clock_correction) = (Revision::CURRENT, self.clocks.correction());
+        // Release 0.4.0 does not know this reason. A later one derives it from the correction.
+        let unfit = condition.unfit.filter(|it| *it != Unfit::WrongClock);
+        let condition = Condition { unfit, ..condition };
+        let vitals =
+            Vitals { condition, misses_recipient, wall, revision, clock_correction, ..lease };
         groups.send_control(to, &Control::Vitals(groups.me, pulse, vitals));
     }
 
@@ -215,6 +250,9 @@ impl Watch {
 
     /// Reviews fitness and lease if needed, and applies both to the meta group and the shard.
     pub(super) fn review(&mut self, host: &mut MetaHost, ledger: &mut Ledger, shard: ShardStatus) {
+        if self.has_ticked || self.clocks.is_unsettled() {
+            self.review_clock(host);
+        }
         if host.meta().is_some_and(|it| it.applied() != self.lease.applied()) && has_lease(host) {
             self.schedule_review();
         }
@@ -267,8 +305,10 @@ impl Watch {
             self.has_failed.then_some(Unfit::FailedDisk),
             ledger.disk.unfit(),
             host.groups.common.occupancy.disk_full.then_some(Unfit::FullDisk),
+            Unfit::of_clock(self.clocks.error()),
             (self.lapsed_for >= self.pairs.silence()).then_some(Unfit::StaleMeta),
         ];
+        host.groups.common.fitness.clock_error = self.clocks.error();
         let (unfit, latency) = (reasons.into_iter().flatten().max(), ledger.disk.latency());
         let own = Condition { unfit, latency, disconnected: shard.disconnected };
         let has_changed =

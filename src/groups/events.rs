@@ -146,12 +146,6 @@ impl Groups {
             Event::CompactLog(group) => {
                 self.with(group, |group, _| group.compaction_requested = true)
             }
-            Event::WallClockBehind { by } => {
-                self.common.wall.behind = by;
-                for group in self.ids().collect::<Vec<_>>() {
-                    self.with_stream(group, |stream, cx| stream.wall_clock_changed(cx));
-                }
-            }
             // The coordinator or the shard handles these itself.
             Event::Received { .. }
             | Event::Request { .. }
@@ -166,7 +160,15 @@ impl Groups {
             | Event::Generations(_)
             | Event::GenerationsStored
             | Event::ConnectionRefused(_)
+            | Event::WallClockBehind { .. }
             | Event::Client(_) => {}
+        }
+    }
+
+    pub(crate) fn set_wall_clock(&mut self, wall: crate::time::WallClock) {
+        self.common.wall = wall;
+        for group in self.ids().collect::<Vec<_>>() {
+            self.with_stream(group, |stream, cx| stream.wall_clock_changed(cx));
         }
     }
 

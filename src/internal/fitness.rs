@@ -25,6 +25,8 @@ pub(crate) struct Fitness {
     pub(crate) own: Condition,
     /// Whether no peer's messages arrive. They may be down, so each peer judges that for itself.
     pub(crate) is_isolated: bool,
+    /// The nanoseconds by which this server's clock is ahead of the majority's; zero if they agree.
+    pub(crate) clock_error: i64,
     /// On a shard, the end of the server's lease; `None` if it needs none.
     pub(crate) lease_end: Option<Time>,
     peers: SortedMap<PeerId, Peer>,
@@ -153,7 +155,8 @@ impl Fitness {
         let peer = self.peers.entry(from).or_default();
         let missing_for = vitals.misses_recipient.then(|| peer.missing_for.unwrap_or(0));
         let (was_deaf, is_deaf) = (peer.is_deaf, missing_for >= Some(DEAF_TICKS));
-        let reported = vitals.condition;
+        let unfit = vitals.condition.unfit.max(Unfit::of_clock(vitals.clock_correction));
+        let reported = Condition { unfit, ..vitals.condition };
         match reported.unfit {
             Some(Unfit::LameDuck) => _ = self.retired.insert(from),
             Some(Unfit::Stopped) => {}

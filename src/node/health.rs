@@ -103,7 +103,9 @@ impl Checkup {
         let full = unfit.clone().filter(|_| node.unfit() == Some(Unfit::FullDisk));
         let shortages = full.into_iter().chain(limit.clone()).collect();
         let problems = unfit.into_iter().chain(limit).collect();
-        Self { unready, problems, shortages, ..Self::default() }
+        let warnings = clock_warning(node.pool.home.groups.common.fitness.clock_error);
+        let warnings = warnings.into_iter().collect();
+        Self { unready, problems, shortages, warnings, ..Self::default() }
     }
 
     /// Takes the problems that only clients can end, which are a full disk and a storage limit. A startup
@@ -299,6 +301,17 @@ pub fn created(node: &Node, group: GroupId) -> Option<GoTime> {
 /// heard. The global account has the number 0.
 pub fn account_bytes(node: &Node, number: usize) -> Option<[u64; 2]> {
     Some(node.pool.home.jetstream.link(number)?.bytes_in_cluster(&node.pool.home.groups))
+}
+
+/// Describes a clock that is ahead of the majority's by this many nanoseconds.
+fn clock_warning(error: i64) -> Option<String> {
+    let seconds = error.unsigned_abs() / 1_000_000_000;
+    let side = if error > 0 { "ahead of" } else { "behind" };
+    (error != 0).then(|| {
+        format!(
+            "the clock is {seconds} s {side} those of most servers, so the server uses their time"
+        )
+    })
 }
 
 #[cfg(test)]

@@ -102,6 +102,7 @@ impl Pool {
             ToShard::Assignments(batch) => self.reassign_workers(batch),
             ToShard::Liveness(view) => self.share_liveness(view),
             ToShard::Cluster(view) => self.tell_workers(|| ToShard::Cluster(view.clone())),
+            &mut ToShard::WallClock(wall) => self.tell_workers(|| ToShard::WallClock(wall)),
             ToShard::MetaReplaced => self.tell_workers(|| ToShard::MetaReplaced),
             &mut ToShard::Rescue { ticket, choice, includes_meta } => {
                 self.tell_workers(|| ToShard::Rescue { ticket, choice, includes_meta })

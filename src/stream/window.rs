@@ -53,9 +53,15 @@ impl Contents {
         self.dedupe.count()
     }
 
+    /// The time at which ids are compared with their window. A clock that may be ahead ends none.
+    pub(super) fn window_time(&self, context: &Context<'_>) -> i64 {
+        let now = context.wall_time().as_timestamp();
+        if context.common.wall.is_doubtful(context.now) { now.min(self.last_time) } else { now }
+    }
+
     /// Frees the expired ids.
     pub(super) fn review_window(&mut self, context: &Context<'_>) {
-        self.dedupe.expire(context.wall_time().as_timestamp());
+        self.dedupe.expire(self.window_time(context));
     }
 
     /// Like [`review_window`](Self::review_window), once the replica has all its messages.
@@ -66,7 +72,7 @@ impl Contents {
 
     /// Appends the ids to a snapshot. Raft leaves them out for a member that cannot read them.
     pub(super) fn encode_ids(&self, context: &Context<'_>, buffer: &mut BytesMut) {
-        let now = context.wall_time().as_timestamp();
+        let now = self.window_time(context);
         let count = self.dedupe.current(now).count();
         if count > 0 {
             buffer.reserve(count * ID_BYTES as usize);
@@ -78,7 +84,7 @@ impl Contents {
     pub(super) fn install_ids(&mut self, context: &Context<'_>, snapshot: &Bytes) {
         let Some(ids) = ConfigureStream::message_ids(snapshot) else { return };
         self.window.is_in_snapshot = true;
-        let now = context.wall_time().as_timestamp();
+        let now = self.window_time(context);
         for id in ids.filter(|id| id.sequence != Sequence::ZERO) {
             if self.dedupe.end_of(id.timestamp) > now {
                 self.dedupe.recall(id);
@@ -101,8 +107,8 @@ impl Contents {
 
     /// Takes the ids from records that a start has read.
     pub(crate) fn recall_ids(&mut self, context: &mut Context<'_>, records: &[Bytes]) {
+        let since = self.window_time(context).saturating_sub(self.dedupe.end_of(0));
         let Some(logged) = &mut self.window.logged else { return };
-        let since = context.wall_time().as_timestamp().saturating_sub(self.dedupe.end_of(0));
         for record in records {
             let is_last = logged.read(record, since, context.limits);
             logged.take_stored(is_last).for_each(|id| self.dedupe.recall(id));

@@ -6,6 +6,7 @@ mod alternates;
 mod api;
 mod backup;
 mod budgets;
+mod clocks;
 #[path = "../support/cluster.rs"]
 mod cluster;
 mod consumer_steps;

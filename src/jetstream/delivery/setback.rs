@@ -6,7 +6,6 @@
 use super::turn::Turn;
 use crate::ids::Sequence;
 use crate::internal::sorted::SortedMap;
-use crate::time::Duration;
 
 /// A setback of fewer nanoseconds is ignored, as the usual difference between two servers.
 const TOLERANCE: i64 = 1_000_000_000;
@@ -19,8 +18,8 @@ struct Correction {
 
 #[derive(Debug, Default)]
 pub(super) struct Setback {
-    /// How far the wall clock was behind the timers at the last look.
-    behind: Option<Duration>,
+    /// The sum of the wall clock's steps back at the last look.
+    set_back: Option<i64>,
     /// At most one for each message that was pending at the last setback.
     corrections: SortedMap<Sequence, Correction>,
 }
@@ -28,12 +27,11 @@ pub(super) struct Setback {
 impl Setback {
     /// Notes a step of the clock. Call it before a time is recorded or compared.
     pub(super) fn follow(&mut self, turn: &Turn<'_>) {
-        let behind = turn.context.common.wall.behind;
+        let set_back = turn.context.common.wall.set_back;
         let now = turn.timestamp();
-        let nanos = |duration: Duration| i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX);
-        let back = match self.behind.replace(behind) {
-            Some(before) if before == behind => return,
-            Some(before) => nanos(behind) - nanos(before),
+        let back = match self.set_back.replace(set_back) {
+            Some(before) if before == set_back => return,
+            Some(before) => set_back.saturating_sub(before),
             None => turn.consumer.activity.passed.map_or(0, |passed| passed.saturating_sub(now)),
         };
         if back < TOLERANCE {

@@ -147,7 +147,7 @@ impl Checks<'_> {
         let length = header.len() as u64 + payload.len() as u64;
         self.check_publish(context, (subject, *origin), length)?;
         // A repetition takes no memory. The check of the header answers it.
-        let now = context.wall_time().as_timestamp();
+        let now = self.contents.window_time(context);
         let known = || self.contents.dedupe.peek(header::field(header, header::MESSAGE_ID)?, now);
         let checked = self.check_memory_with(context, (subject, header), length);
         checked.or_else(|error| known().map(drop).ok_or(error))
@@ -166,8 +166,19 @@ impl Checks<'_> {
             return Err(ApiError::STREAM_SEALED);
         }
         self.leadership.check_ready(context)?;
+        self.check_clock(context)?;
         self.check_space(context, length)?;
         self.check_size(context, length)
+    }
+
+    /// Checks that the timestamp of a new message would remove no other before its time.
+    #[inline]
+    pub(super) fn check_clock(&self, context: &Context<'_>) -> Result<()> {
+        let is_doubtful = context.common.wall.is_doubtful(context.now);
+        match is_doubtful && self.contents.lifetimes.next().is_some() {
+            true => Err(ApiError::INSUFFICIENT_RESOURCES),
+            false => Ok(()),
+        }
     }
 
     #[inline]
@@ -299,7 +310,8 @@ impl Checks<'_> {
         inject_bug!(context.limits, SourcesDropEqualIds, {
             self.contents.dedupe.set_window(self.config.duplicate_window);
         });
-        match self.contents.dedupe.find(id, context.wall_time().as_timestamp()) {
+        let now = self.contents.window_time(context);
+        match self.contents.dedupe.find(id, now) {
             Some(Seen::Stored(sequence)) => Err(Refusal::Duplicate(sequence)),
             Some(Seen::InFlight) => Err(ApiError::STREAM_DUPLICATE_MESSAGE_CONFLICT.into()),
             None => Ok(self.check_room_for_id(context)?),

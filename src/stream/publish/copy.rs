@@ -188,6 +188,7 @@ impl Publisher<'_> {
         if self.must_delay_copy(context, header.len() + payload.len()) {
             return Err(NotCopied::Busy);
         }
+        self.checks().check_clock(context)?;
         self.checks().check_copy(context, &subject, &header, &payload)?;
         let message = Published { subject, header, payload, origin: Origin::Source };
         let waiting = || Waiting::Message(RequestId::new(0), message.clone());

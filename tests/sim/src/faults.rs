@@ -408,7 +408,7 @@ impl Cluster {
                 self.begin_checkpoint(victim, group, dice.chance(500_000));
             }
             Fault::Snapshot => self.snapshot(victim, group),
-            Fault::ClockJump => self.jump_clock(victim, lasts),
+            Fault::ClockJump => self.step_wall_clock(victim, lasts),
             Fault::ClockDrift => {
                 let drift = dice.below(400_001) as i32 - 200_000;
                 self.drift_clock(victim, drift);

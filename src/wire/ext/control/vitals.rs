@@ -15,7 +15,7 @@ use crate::time::{Duration, Time};
 #[non_exhaustive]
 pub enum Unfit {
     /// Its disk is far slower than those of the other servers.
-    SlowDisk,
+    SlowDisk = 1,
     /// It is about to stop.
     LameDuck,
     /// Its disk is nearly full.
@@ -32,6 +32,17 @@ pub enum Unfit {
     Deaf,
     /// It has stopped.
     Stopped,
+    /// Its clock is more than a minute away from the majority's. This is the mildest reason. It stands last
+    /// because the encoding numbers the reasons by their positions.
+    WrongClock = 0,
+}
+
+impl Unfit {
+    /// The fitness of a server whose clock is off by this many nanoseconds.
+    pub(crate) fn of_clock(error: i64) -> Option<Self> {
+        (Duration::from_nanos(error.unsigned_abs()) > Duration::from_mins(1))
+            .then_some(Self::WrongClock)
+    }
 }
 
 impl fmt::Display for Unfit {
@@ -50,6 +61,9 @@ impl fmt::Display for Unfit {
             Self::Silent => "the server does not respond",
             Self::Deaf => "the server receives nothing from its peers",
             Self::Stopped => "the server is stopping",
+            Self::WrongClock => {
+                "the server's clock disagrees with those of most servers: correct it"
+            }
         })
     }
 }
@@ -66,11 +80,14 @@ pub struct Vitals {
     /// The recipient's last request, if the sender grants it.
     pub(crate) granted: Option<Stamp>,
     pub(crate) meta: MetaProgress,
-    /// The time on the sender's wall clock.
+    /// The time with which the sender stamps messages.
     pub(crate) wall: Time,
     /// The records that the sender can apply. It is one byte after the other fields, unless it is zero.
     #[serde(skip)]
     pub(crate) revision: Revision,
+    /// The nanoseconds by which the sender's own clock is ahead of `wall`. It follows the revision, unless it is zero.
+    #[serde(skip)]
+    pub(crate) clock_correction: i64,
 }
 
 /// Numbers the additions to the records of the groups, so that no leader proposes one that a member
@@ -89,6 +106,10 @@ impl Vitals {
     /// Appends the encoding to a pulse.
     pub(super) fn encode(&self, pulse: Vec<u8>) -> Result<Vec<u8>, EncodeError> {
         let mut bytes = postcard::serialize_with_flavor(self, pulse)?;
+        if self.clock_correction != 0 {
+            let rest = (self.revision.0, self.clock_correction);
+            return postcard::serialize_with_flavor(&rest, bytes);
+        }
         bytes.extend(Some(self.revision.0).filter(|it| *it > 0));
         Ok(bytes)
     }
@@ -96,7 +117,9 @@ impl Vitals {
     /// Decodes the bytes after a pulse, and ignores what later releases add.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (vitals, rest) = postcard::take_from_bytes::<Self>(bytes)?;
-        Ok(Self { revision: Revision(rest.first().copied().unwrap_or(0)), ..vitals })
+        let (revision, rest) = rest.split_first().unwrap_or((&0, &[]));
+        let clock_correction = postcard::from_bytes(rest).unwrap_or(0);
+        Ok(Self { revision: Revision(*revision), clock_correction, ..vitals })
     }
 }
 

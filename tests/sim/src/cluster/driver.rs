@@ -570,6 +570,23 @@ impl Cluster {
         self.restore_engine(machine);
     }
 
+    /// Moves a machine's clock forward, and tells its node as the program does.
+    pub(crate) fn step_wall_clock(&mut self, machine: Machine, by: Duration) {
+        self.jump_clock(machine, by);
+        self.deliver(machine, Event::WallClockBehind { by: self.driver.hosts[machine.0].behind });
+    }
+
+    /// Corrects the clocks that have drifted so far apart that a server would report its own.
+    pub(crate) fn synchronize_clocks(&mut self) {
+        let (_, last) = self.clock_range();
+        for machine in self.machines() {
+            let lag = last.since(self.processes[machine.0].clock.shows(self.now));
+            if lag > Duration::from_secs(30) {
+                self.step_wall_clock(machine, lag);
+            }
+        }
+    }
+
     /// Sets a machine's wall clock right again.
     pub(crate) fn restore_wall_clock(&mut self, machine: Machine) {
         let driver = &mut self.driver;
@@ -578,7 +595,7 @@ impl Cluster {
         if !set_back.is_zero() {
             self.jump_clock(machine, set_back);
         }
-        if !behind.is_zero() {
+        if !behind.is_zero() || !set_back.is_zero() {
             self.deliver(machine, Event::WallClockBehind { by: Duration::ZERO });
         }
     }

@@ -41,6 +41,7 @@ impl Cluster {
             self.drift_clock(machine, 0);
             self.restore_wall_clock(machine);
         }
+        self.synchronize_clocks();
         self.mend();
         for client in &mut self.clients {
             client.plan.heal(&self.groups[client.plan.group.0 as usize]);
