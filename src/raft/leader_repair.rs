@@ -23,7 +23,8 @@ impl Raft {
     /// adopted, so that its first record ends the recovery.
     pub(super) fn discard_useless_tail(&mut self, context: &mut Context<'_>) {
         let Some(tail) = self.recovery.tail() else { return };
-        if !self.mandate.policy.takes_census || !tail.is_worth_keeping(lend!(self, context)) {
+        let env = lend!(self, context);
+        if !self.mandate.policy.takes_census || !tail.is_worth_keeping(env) {
             self.discard_tail(context);
         }
     }

@@ -92,7 +92,8 @@ impl Raft {
             context.limits.log_cache.get()
         };
         let Some(tail) = self.recovery.tail_mut() else { return };
-        if !tail.reserve(lend!(self, context), record, max) {
+        let env = lend!(self, context);
+        if !tail.reserve(env, record, max) {
             // A snapshot frees the replacements that are committed.
             self.corrupt_through = Some(self.log.commit());
         } else if self.replay_tail(context, record) {

@@ -331,11 +331,16 @@ impl Replica {
                 }
                 member.note_poll(context.now);
                 let Poll { group, nonce, .. } = poll;
-                send(context.out, config.me, sender, Step::State { group, nonce, replica });
+                send(
+                    context.out,
+                    config.me,
+                    sender,
+                    Step::State { group, nonce, replica: replica.into() },
+                );
             }
             Step::State { nonce, replica, .. } if replica.fits(context.limits) => {
                 let (time, response) =
-                    ((context.now, context.timers), Response { sender, nonce, replica });
+                    ((context.now, context.timers), Response { sender, nonce, replica: *replica });
                 match member.take_response(around, &context.common.cluster, time, response) {
                     None => {}
                     Some(Reaction::SetAside(incarnation)) => self.set_aside(incarnation),

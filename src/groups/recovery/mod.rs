@@ -114,7 +114,7 @@ pub(crate) fn receive(groups: &mut Groups, sender: PeerId, RecoveryMessage(step)
         Step::State { group, nonce, replica } => {
             let fits = replica.fits(&groups.config.limits);
             if let Some(id) = find(groups, &group).filter(|_| fits) {
-                take_response(groups, id, Response { sender, nonce, replica });
+                take_response(groups, id, Response { sender, nonce, replica: *replica });
             }
         }
         Step::Campaign { group } => {
@@ -192,7 +192,7 @@ fn answer_poll(groups: &mut Groups, sender: PeerId, poll: Poll) {
         });
     }
     let Poll { group, nonce, .. } = poll;
-    send(&mut groups.out, groups.me, sender, Step::State { group, nonce, replica });
+    send(&mut groups.out, groups.me, sender, Step::State { group, nonce, replica: replica.into() });
 }
 
 /// Adds a server again whose membership a rescue has ended. It repeats its request until then.

@@ -1,6 +1,7 @@
 //! The messages with which the replicas of a group without a leader compare their state, and with
 //! which a node collects and rescues the cluster's stuck groups.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -19,7 +20,7 @@ pub(crate) enum Step {
     /// Requests the state of the recipient's replica.
     Poll(Poll),
     /// The response to a poll.
-    State { group: String, nonce: u64, replica: Replica },
+    State { group: String, nonce: u64, replica: Box<Replica> },
     /// The sender is impaired, but would vote for the recipient.
     Campaign { group: String },
     /// The sender is in this term, of a newer incarnation than the recipient's last message.
@@ -283,7 +284,7 @@ mod tests {
 
     fn state(condition: Condition, provenance: Provenance) -> RecoveryMessage {
         let replica = Replica { condition, provenance, ..Replica::default() };
-        RecoveryMessage(Step::State { group: "G".into(), nonce: 1, replica })
+        RecoveryMessage(Step::State { group: "G".into(), nonce: 1, replica: replica.into() })
     }
 
     #[test]
