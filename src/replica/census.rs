@@ -457,7 +457,7 @@ impl Census {
         let verdict = facts.view(found.replicas).judge();
         if verdict.is_some_and(|verdict| verdict.remedy == Some(Remedy::Restore)) {
             // After a crash, an impaired survivor without the mark would ask for consent again.
-            let what = "this replica continues after a declared restore";
+            let what = "this replica continues from the newest log after a restore";
             marks.push(Damage::of_replica(Impairment::DECLARED, what));
         }
         member.is_outlived |= found.any(|it| it.is_outlived);

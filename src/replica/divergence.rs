@@ -155,6 +155,14 @@ impl Member {
         self.divergence.as_ref()?.conflict.filter(|_| self.census.is_some())
     }
 
+    /// Withdraws the proof that a rescue or restore has kept everything. An absent replica may have the
+    /// only copy of a message that this one has given up since.
+    pub(crate) fn gave_up_messages(&mut self) {
+        if let Some(parted) = &mut self.divergence {
+            (parted.kept, parted.rescued_whole) = (Some(LogPoint::default()), None);
+        }
+    }
+
     /// Impairs a replica that has met another history.
     pub(super) fn fence(
         &mut self,

@@ -233,6 +233,8 @@ pub enum Notice {
     Renewing,
     /// The store lost messages because of this damage. They are repaired while the store is read.
     StoreDamaged(Damage),
+    /// The stream goes on without messages that no member could supply.
+    GaveUp,
     /// This node must not lead now, for the given reason.
     StepDown(String),
     /// The stream stopped for the given reason, and this member of the group must halt.

@@ -21,15 +21,15 @@ use crate::stream::{Notice, Phase, Stream};
 use crate::wire::DeleteRange;
 use crate::wire::control::recovery::Messages;
 
-/// The notice that lost messages are passed over.
-fn not_served(lost: &LostMessages) -> Notice {
+/// The notices that lost messages are passed over.
+fn not_served(lost: &LostMessages) -> [Notice; 2] {
     let LostMessages { first, last, damage, .. } = lost;
     let what = format!(
         "{}; messages {first} to {last} are not served, because no other replica has them; \
          `jetwake check --export` prints them if the disk recovers",
         damage.what
     );
-    Notice::StoreDamaged(Damage { what, ..damage.clone() })
+    [Notice::StoreDamaged(Damage { what, ..damage.clone() }), Notice::GaveUp]
 }
 
 impl Stream {
@@ -74,7 +74,7 @@ impl Stream {
         if index.count(first, last) > 0 {
             index.remove_deleted([Deleted::Run(first, last)], &mut Ranges::default());
             self.lost_in_rescue = self.lost_in_rescue.and(Some(true));
-            self.notices.extend([not_served(lost), Notice::Renewing]);
+            self.notices.extend(not_served(lost).into_iter().chain([Notice::Renewing]));
         }
         let next = index.at_or_after(last.next());
         self.handle_read(context, load, &[], next);
@@ -97,7 +97,7 @@ impl Stream {
                 Salvage::Continued => true,
                 Salvage::Lost(lost) => {
                     self.lost_in_rescue = self.lost_in_rescue.and(Some(true));
-                    self.notices.extend([not_served(&lost), Notice::Renewing]);
+                    self.notices.extend(not_served(&lost).into_iter().chain([Notice::Renewing]));
                     self.with_restore(context, |it, turn| it.read_on(turn, Some(lost.last.next())));
                     true
                 }
@@ -105,7 +105,9 @@ impl Stream {
             Phase::CatchingUp(follower) => {
                 let Some(lost) = follower.give_up(turn, has_records) else { return false };
                 self.lost_in_rescue = self.lost_in_rescue.and(Some(true));
-                self.notices.extend((lost.first <= lost.last).then(|| not_served(&lost)));
+                if lost.first <= lost.last {
+                    self.notices.extend(not_served(&lost));
+                }
                 self.notices.push_back(Notice::Renewing);
                 self.with_follower(context, Follower::advance);
                 true

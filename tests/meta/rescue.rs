@@ -342,6 +342,28 @@ fn a_replica_reads_all_its_messages_before_it_becomes_the_only_copy() {
 }
 
 #[test]
+fn a_late_server_keeps_its_copy_of_a_message_that_the_survivor_has_given_up() {
+    for is_corrupt in [false, true] {
+        let mut servers = compared_every(Duration::from_secs(3600), 3, 3, "file");
+        servers.stop(2);
+        publish(&mut servers);
+        servers.compact("S");
+        servers.stop(1);
+        servers.restart_each([0]);
+        confirm_all(&mut servers, 0);
+        publish(&mut servers);
+        servers.corrupt = is_corrupt.then_some(0);
+        let first = servers.js("STREAM.MSG.GET.S", r#"{"seq":1}"#);
+        assert_eq!(first["error"].is_object(), is_corrupt, "{first}");
+        servers.corrupt = None;
+        servers.start(2);
+        servers.wait(Duration::from_secs(30));
+        let conflicts = rescue(&mut servers, 0, false, None);
+        assert_eq!(names(&conflicts).contains(&"S"), is_corrupt, "{conflicts}");
+    }
+}
+
+#[test]
 fn a_stream_grows_back_onto_a_former_server_although_it_has_a_corrupt_message() {
     let mut servers = compared_every(Duration::from_secs(3600), 2, 2, "file");
     servers.js_configure("UPDATE", &json!({ "name": "S", "num_replicas": 1 }));

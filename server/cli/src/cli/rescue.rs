@@ -257,7 +257,9 @@ impl Replica {
         } else if self.last_index > 0 {
             text += &format!(", up to record {}", self.last_index);
             if let (Some(messages), Some(last)) = (self.messages, self.last_seq) {
-                text += &format!(", {messages} messages up to sequence {last}");
+                // A replica counts no further than the first message that it cannot read.
+                let bound = if self.complete { "" } else { "at least " };
+                text += &format!(", {bound}{messages} messages up to sequence {last}");
             }
             if !self.complete {
                 text += ", some data is missing or corrupt";
