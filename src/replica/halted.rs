@@ -55,6 +55,11 @@ impl Member {
         }
     }
 
+    /// Whether the member has halted, and only a restart of its server brings it back.
+    pub(crate) fn awaits_restart(&self) -> bool {
+        self.phase() == Phase::Halted && self.census.is_none()
+    }
+
     /// Whether the member has halted, and a round of its census is due.
     pub(crate) fn may_revive(&self, now: Time) -> bool {
         self.phase() == Phase::Halted && self.next_round().is_some_and(|round| round <= now)

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use jetwake::command::{Relayed, RequestError, Success};
 use jetwake::config::MetaConfig;
 use jetwake::event::{Address, ClientEvent, GroupChange, GroupPlacement, Routed, Task};
-use jetwake::ids::{ByteCount, Index};
+use jetwake::ids::{ByteCount, GroupName, Index};
+use jetwake::internals::health::Checkup;
+use jetwake::internals::names::Names;
 use jetwake::machine::{Adapter, OutputCodec, RestoreError, StateMachine, kind_tag};
 use jetwake::machine::{SessionId, SessionOutput, Sessions};
 use jetwake::time::Duration;
@@ -355,6 +357,21 @@ fn scaling_down_keeps_the_leader_and_drops_a_failed_replica() {
         servers.wait(SECOND * 30);
         assert_eq!(servers.hosts(), [kept]);
     }
+}
+
+#[test]
+fn the_health_of_a_halted_replica_names_the_restart_that_it_needs() {
+    let mut servers = Servers::with_tape(3, GroupPlacement::replicas(3));
+    let (leader, _) = servers.leader();
+    let (failed, group) = servers.replicas().find(|(at, _)| *at != leader).unwrap();
+    servers.adapters.get_mut(&failed).unwrap().fail("full".into());
+    servers.propose(leader, "x").unwrap();
+    servers.wait(SECOND * 5);
+    let (node, mut names) = (servers.node(failed), Names::new(servers.node(failed)));
+    names.opened(node, group, &GroupName::new("P").unwrap());
+    let findings = Checkup::new(node, &names, servers.now).findings();
+    let names_it = |it: &String| it.contains("halted") && it.ends_with(": restart the server");
+    assert!(findings.iter().any(names_it), "{findings:?}");
 }
 
 #[test]

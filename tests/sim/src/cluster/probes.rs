@@ -2,6 +2,8 @@
 //!
 //! Invariant: these checks give no node an event, except for the commands that a health check names.
 
+use std::collections::BTreeSet;
+
 use jetwake::event::Request;
 use jetwake::ids::GroupId;
 use jetwake::internals::health::Checkup;
@@ -67,7 +69,7 @@ impl Cluster {
 
     /// Runs the command that each finding of a settled cluster names, and checks that no finding stays.
     pub(crate) fn follow_remedies(&mut self) {
-        let until = self.now + self.patience();
+        let (until, mut restarted) = (self.now + self.patience(), BTreeSet::new());
         // Without a census, a member cannot learn that it was removed while it was down.
         while self.violations.is_empty()
             && self.recovers_groups()
@@ -80,8 +82,20 @@ impl Cluster {
                 self.note(Some(machine), "additions that a health check names");
                 self.change_membership(group, Change::Add(machine));
             }
+            // A node that asks for a second restart fails the run.
+            for machine in self.machines() {
+                if self.asks_for_restart(machine) && restarted.insert(machine) {
+                    self.crash(machine);
+                    self.start(machine);
+                }
+            }
             self.advance(self.now + self.setup.timers.heartbeat);
         }
+    }
+
+    fn asks_for_restart(&self, machine: Machine) -> bool {
+        let findings = self.checkup(machine).map(|(_, checkup)| checkup.findings());
+        findings.into_iter().flatten().any(|it| it.ends_with("restart the server"))
     }
 
     /// The replicas whose health names `jetwake peer add`.
