@@ -66,7 +66,7 @@ pub(crate) const fn skips_corrupt_records(facts: &Facts<'_>) -> bool {
 
 /// Whether the replica knows whom to ask for unreadable messages. A learner may have copied them.
 pub(crate) const fn knows_donors(facts: &Facts<'_>) -> bool {
-    !facts.awaits_census
+    !facts.awaits_census && !facts.awaits_learners
 }
 
 pub(crate) fn next_step(phase: Phase, facts: &Facts<'_>, remains: Remains) -> Step {

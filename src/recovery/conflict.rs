@@ -152,6 +152,7 @@ mod tests {
             is_configured_alone: false,
             is_counted_alone: false,
             awaits_census: false,
+            awaits_learners: false,
             cluster: &ClusterFacts::default(),
         };
         let mut own = Replica {

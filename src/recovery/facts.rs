@@ -64,6 +64,8 @@ pub(crate) struct Facts<'a> {
     pub(crate) is_counted_alone: bool,
     /// Whether it has just started, and an assigned server that is no member has yet to respond.
     pub(crate) awaits_census: bool,
+    /// Likewise, for a [possible learner](Self::possible_learners).
+    pub(crate) awaits_learners: bool,
     pub(crate) cluster: &'a ClusterFacts,
 }
 
@@ -213,6 +215,15 @@ impl<'a> Facts<'a> {
         let is_possible = self.may_be_outdated() && !self.policy.in_memory;
         let servers = self.cluster.servers.iter().copied();
         servers.filter(move |server| is_possible && !self.cluster.removed.contains(server))
+    }
+
+    /// The servers that may have copied the messages of a configured stream's only member. No log names
+    /// a server before it is added.
+    pub(crate) fn possible_learners(&self) -> impl Iterator<Item = PeerId> {
+        let is_lone = self.assignment.is_none() && self.disk.is_alone && self.disk.is_intact;
+        let is_possible = is_lone && self.kind == Kind::Stream && !self.policy.in_memory;
+        let servers = self.cluster.servers.iter().copied();
+        servers.filter(move |server| is_possible && *server != self.me)
     }
 
     /// Whether a stream's log has a configuration that its assignment must not replace. The local meta

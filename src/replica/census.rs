@@ -64,6 +64,8 @@ pub(crate) struct Census {
     pub(super) rejoins: bool,
     /// Whether the recovery status on the disk says so.
     pub(super) has_marked_disk: bool,
+    /// See [`Facts::awaits_learners`].
+    awaits_learners: bool,
     /// Whether another replica's log has named this server as a member.
     pub(super) was_named: bool,
     /// For a server that is about to stop, the time by which the others have responded if they can.
@@ -111,6 +113,7 @@ impl Census {
             verify_until: Time::ZERO,
             rejoins: false,
             has_marked_disk: false,
+            awaits_learners: false,
             was_named: false,
             stop_after: None,
             verdict: None,
@@ -159,6 +162,10 @@ impl Census {
             replica.exists()
                 && !matches!(replica.condition, Condition::Forked | Condition::SetAside)
         })
+    }
+
+    pub(super) const fn awaits_learners(&self) -> bool {
+        self.awaits_learners
     }
 
     /// Whether the census must go on although the member may know a leader.
@@ -280,6 +287,8 @@ impl Census {
         let waits = is_starting && assigned.any(is_unasked)
             || now < self.verify_until && self.informant.is_some_and(|it| !self.has_responded(it))
             || member.is_suspended(around, &context.common.cluster);
+        let facts = member.facts(around, &context.common.cluster);
+        self.awaits_learners = is_starting && facts.possible_learners().any(|it| is_unasked(&it));
         member.awaits_census = waits;
         member.instruct(context);
         let raft = &member.raft;
@@ -291,6 +300,10 @@ impl Census {
             let expects_none = self.rejoins || self.is_deserted || raft.is_alone();
             let wait = if expects_none { 0 } else { QUICK_ROUNDS + 1 };
             self.next_round = self.next_round.min(self.led_at + quick * wait);
+        }
+        if self.round == 0 && self.awaits_learners {
+            // Most such members lead by then, and need no poll.
+            self.next_round = self.next_round.min(self.led_at + timers.heartbeat / 2);
         }
         let is_applied = || raft.may_snapshot(true).is_ok_and(|it| it.index == raft.last_index());
         if raft.renumbers_to().is_some() && now >= self.snapshot_at && is_applied() {
@@ -311,6 +324,7 @@ impl Census {
             && member.divergence.as_ref().is_none_or(|parted| !parted.is_conflict());
         let is_busy = is_changing
             || waits
+            || self.awaits_learners
             || member.divergence.as_ref().is_some_and(|parted| parted.is_undecided())
             || now < self.consent_until.max(self.chosen_until)
             || self.rejoins && now.since(self.changed.time) < timers.lost_quorum;
@@ -356,6 +370,7 @@ impl Census {
         let raft = &member.raft;
         let facts = member.facts(around, &context.common.cluster);
         let mut servers: SortedSet<_> = facts.view(&self.replicas).electorate();
+        servers.extend(facts.possible_learners());
         if self.verdict.is_some_and(|verdict| !verdict.may_elect) {
             servers.extend(facts.forgotten_holders());
         }

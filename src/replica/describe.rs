@@ -56,6 +56,7 @@ impl Member {
             is_configured_alone: self.is_configured_alone,
             is_counted_alone: self.census().is_some_and(Census::is_alone),
             awaits_census: self.awaits_census,
+            awaits_learners: self.census().is_some_and(Census::awaits_learners),
             cluster,
         }
     }

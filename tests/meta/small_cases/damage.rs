@@ -103,6 +103,26 @@ fn an_only_member_asks_its_learners_before_it_gives_up_a_message() {
 }
 
 #[test]
+fn the_only_member_of_a_configured_stream_asks_the_server_that_it_was_adding() {
+    let mut servers = Servers::of_shape(Shape::Configured, 2);
+    servers.servers.iter_mut().for_each(|it| it.config.groups[0].members.truncate(1));
+    (0..2).for_each(|at| servers.start(at));
+    servers.serve().unwrap();
+    // The learner copies the log, but cannot prove that, and so is not added.
+    servers.loses_catchups = true;
+    servers.ask(0, GroupId(0), Request::AddPeer { peer: servers.peer(1) });
+    servers.wait(SECOND * 5);
+    assert_eq!(servers.node(0).status(GroupId(0)).unwrap().members.len(), 1);
+    assert_eq!(servers.messages(1), servers.messages(0));
+    servers.stop(0);
+    servers.fault = Some(corrupt_first_message);
+    servers.loses_catchups = false;
+    servers.start(0);
+    servers.operate("leader", |it| it.leads(0, GroupId(0))).unwrap();
+    assert!(servers.fault.is_none(), "the message was not repaired");
+}
+
+#[test]
 fn a_consumer_delivers_the_messages_of_a_corrupt_record_again() {
     let config = ConsumerConfig { ack_policy: AckPolicy::Explicit, ..ConsumerConfig::default() };
     let mut servers = Servers::stopped(1, [("C".into(), GroupKind::Consumer(config))]);
