@@ -9,6 +9,8 @@
 //!   may lose its leadership once.
 //! * If it stays behind for a minute, the time runs on, and [`Clock::correction`] reports the
 //!   difference, which the core subtracts from message timestamps.
+//! * If it undoes its last step forward, that is reported at once. Otherwise a server that is right again
+//!   would support the next one whose clock goes wrong.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -37,6 +39,8 @@ pub struct Clock {
     far_behind: Option<Instant>,
     /// How far the core believes the wall clock to be behind this clock.
     behind: Duration,
+    /// What `behind` would be without the last step forward.
+    before_step: Option<Duration>,
     /// A new value for `behind` that the core has not received yet.
     correction: Option<Duration>,
 }
@@ -51,6 +55,7 @@ impl Clock {
             slew: 0,
             far_behind: None,
             behind: Duration::ZERO,
+            before_step: None,
             correction: None,
         }
     }
@@ -107,15 +112,21 @@ impl Clock {
         let is_far_behind = self.base.since(target) > MAX_SLEWED_OFFSET;
         self.far_behind = is_far_behind.then(|| self.far_behind.unwrap_or(moment));
         let has_lasted = |since| moment.saturating_duration_since(since) >= STEP_DELAY;
+        let is_undone =
+            |before: Duration| before.abs_diff(self.base.since(wall)) <= MAX_SLEWED_OFFSET;
+        let goes_back = self.far_behind.is_some_and(has_lasted)
+            || is_far_behind && self.before_step.is_some_and(is_undone);
         self.correction = None;
         if self.is_far_ahead(moment, wall) {
+            let stamp = Time::ZERO + self.base.since(Time::ZERO + self.behind);
             // A forward step uses up `behind` first, which spares the timers.
             if wall.since(self.base) > MAX_SLEWED_OFFSET {
                 self.base = wall;
             }
+            self.before_step = Some(self.base.since(stamp));
             self.correction = Some(self.base.since(wall));
             target = self.base.max(wall);
-        } else if self.far_behind.is_some_and(has_lasted) {
+        } else if goes_back {
             self.correction = Some(self.base.since(wall));
         }
         let step = |apart: Duration| apart.min(MAX_SLEW).as_nanos() as i64;
@@ -220,6 +231,16 @@ mod tests {
                 paces(&shown[99..]).all(|pace| pace.abs_diff(SYNC_INTERVAL) <= MAX_SLEW),
                 "{shown:?}"
             );
+        }
+    }
+
+    #[test]
+    fn timestamps_return_at_once_if_a_step_forward_is_undone() {
+        let off = |second| if (10..20).contains(&(second % 30)) { HOURS } else { 0 };
+        let (_, stamps) = run(STARTED, 89, off, true);
+        for second in [20, 50, 80] {
+            let error = stamps[second as usize].as_nanos().abs_diff(true_time(second).as_nanos());
+            assert!(Duration::from_nanos(error) <= SYNC_INTERVAL, "{second}: {stamps:?}");
         }
     }
 
