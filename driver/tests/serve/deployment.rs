@@ -179,7 +179,9 @@ async fn a_change_of_name_hides_no_data() {
     for named in [&old, &new] {
         serve("new").run().fails(2, utf8(named));
     }
-    servers.launch(0, serve("new").args(["--dir", utf8(&old)]));
+    serve("new").run().fails(2, "pass --name old");
+    assert!(serve("new").args(["-t", "--dir", utf8(&new)]).output().unwrap().status.success());
+    servers.launch(0, &mut serve("old"));
     eventually("the start", async || servers.log(0).matches("Server is ready").count() > 1).await;
     assert_eq!(publish(&servers).await, 2);
 }

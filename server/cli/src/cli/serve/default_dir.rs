@@ -68,10 +68,11 @@ fn check_other_names(home: &Path) -> Result<(), Failure> {
     let Some(other) = entries.flatten().map(|entry| entry.path()).filter(is_left).min() else {
         return Ok(());
     };
+    let name = other.file_name().unwrap_or_default().display();
     let (other, home) = (other.display(), home.display());
     Err(Failure::Usage(format!(
-        "{other} has data from a start under another name: pass --dir with that directory to go on \
-         with it, or with {home} for a new server"
+        "{other} has data from a start under another name: pass --name {name} to go on with it, or \
+         --dir {home} for a new server"
     )))
 }
 
