@@ -150,6 +150,8 @@ pub enum Report {
     Conflict(Conflict),
     /// A consumer, mirror or source has gone back with the stream that it reads, as described.
     WentBack(String),
+    /// The member that has [halted](Self::StoodAside) comes back only with a restart of its server.
+    NeedsRestart,
 }
 
 /// The ends of two histories of one group.

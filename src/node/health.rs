@@ -21,8 +21,6 @@ use crate::wire::{GoTime, StorageType};
 /// Maximum number of created streams with metrics of their own, and of further unhealthy groups
 /// that a health check names.
 const MAX_DESCRIBED: usize = 256;
-/// The remedy for a replica that does not come back by itself.
-const RESTART: &str = "restart the server";
 /// The time after its creation for which a stream or consumer counts as healthy.
 const STARTUP_GRACE: Duration = Duration::from_secs(5);
 /// The time after its start for which a server expects to hear from the leaders of its groups.
@@ -217,13 +215,9 @@ impl Checkup {
             } else {
                 continue;
             }
-            let (name, mut problem) =
-                (named.name.clone(), (!is_healthy).then(|| names.readable(&health)));
-            if node.group_at(id).is_some_and(|it| it.member.awaits_restart())
-                && let Some(problem) = problem.as_mut().filter(|it| !it.ends_with(RESTART))
-            {
-                *problem = format!("{problem}: {RESTART}");
-            }
+            let problem = node.group_at(id).filter(|_| !is_healthy);
+            let problem = problem.map(|it| it.member.with_remedy(names.readable(&health)));
+            let name = named.name.clone();
             self.groups.push(GroupHealth { id, name, has_metrics, status, is_applying, problem });
         }
     }

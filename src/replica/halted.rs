@@ -4,6 +4,8 @@
 //! no record for durable that is not.
 
 use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::String;
 
 use super::census::Census;
 use super::{Action, Member, Surroundings};
@@ -18,6 +20,7 @@ use crate::time::Time;
 
 /// After this many times `lost_quorum` without a halt, the next one counts as the first.
 const PROBATION: u32 = 60;
+const RESTART: &str = "restart the server";
 
 /// A member's halt, and what its predecessors have tried.
 #[derive(Clone, Copy, Debug, Default)]
@@ -50,14 +53,20 @@ impl Member {
             census.rejoins = self.rejoins();
             self.census = Some(Box::new(census));
         }
-        if needs_restart(&self.facts(around, &context.common.cluster), self.halt.cause) {
-            self.census = None;
+        if needs_restart(&self.facts(around, &context.common.cluster), self.halt.cause)
+            && self.census.take().is_some()
+        {
+            context.out.report(self.id, Report::NeedsRestart);
         }
     }
 
-    /// Whether the member has halted, and only a restart of its server brings it back.
-    pub(crate) fn awaits_restart(&self) -> bool {
-        self.phase() == Phase::Halted && self.census.is_none()
+    /// Adds the remedy to the member's problem, if it has halted and does not come back by itself.
+    pub(crate) fn with_remedy(&self, problem: String) -> String {
+        let awaits_restart = self.phase() == Phase::Halted && self.census.is_none();
+        match awaits_restart && !problem.ends_with(RESTART) {
+            true => format!("{problem}: {RESTART}"),
+            false => problem,
+        }
     }
 
     /// Whether the member has halted, and a round of its census is due.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use jetwake::command::{Relayed, RequestError, Success};
+use jetwake::command::{Relayed, Report, RequestError, Success};
 use jetwake::config::MetaConfig;
 use jetwake::event::{Address, ClientEvent, GroupChange, GroupPlacement, Routed, Task};
 use jetwake::ids::{ByteCount, GroupName, Index};
@@ -47,6 +47,7 @@ impl StateMachine for Tape {
 
 #[derive(Default)]
 struct Hosts {
+    asked_for_restart: Vec<usize>,
     /// Each server's replica of the only placed group.
     adapters: BTreeMap<usize, Adapter<Sessions<Tape>>>,
     /// The capacity of the sessions that are opened next.
@@ -83,7 +84,9 @@ impl Hooks for Hosts {
     }
 
     fn perform(servers: &mut Servers, at: usize, command: Command) {
-        if let Command::Relayed { id, result } = command {
+        if let Command::Report { report: Report::NeedsRestart, .. } = command {
+            servers.asked_for_restart.push(at);
+        } else if let Command::Relayed { id, result } = command {
             assert_eq!(servers.results.insert(id, result), None);
         } else if let Some(held) = servers.stalled.get_mut(&at) {
             held.push(command);
@@ -372,6 +375,7 @@ fn the_health_of_a_halted_replica_names_the_restart_that_it_needs() {
     let findings = Checkup::new(node, &names, servers.now).findings();
     let names_it = |it: &String| it.contains("halted") && it.ends_with(": restart the server");
     assert!(findings.iter().any(names_it), "{findings:?}");
+    assert_eq!(servers.asked_for_restart, [failed]);
 }
 
 #[test]

@@ -84,7 +84,7 @@ impl Tickets {
             }
             if group.member.raft.is_halted() {
                 let server = groups.config.name.clone();
-                let reason = group.status().aside.unwrap_or_default();
+                let reason = group.member.with_remedy(group.status().aside.unwrap_or_default());
                 list.halted.push(HaltedReplica { server, name, reason });
                 list.halted.truncate(MAX_LISTED);
                 continue;

@@ -88,6 +88,7 @@ pub(super) fn report(names: &Names, group: Option<GroupId>, in_memory: bool, rep
             log!(warn, %last, "rescued: the group continues from this replica")
         }
         Report::StoodAside(why) => log!(error, "halted: {}", readable(why)),
+        Report::NeedsRestart => log!(error, "this replica stays halted: restart the server"),
         Report::SettingDiffers(difference) => {
             let difference = difference.describe(|id| names.server(id));
             log!(warn, "settings differ: {}", printable(&difference));
