@@ -494,6 +494,7 @@ pub(crate) fn report(report: &Report) -> String {
         Report::Differs { first, last, wrong } if wrong.is_empty() => {
             format!("finds messages {first}..{last} to differ, without a majority")
         }
+        Report::NeedsRestart => "needs a restart".into(),
         Report::Differs { first, last, wrong } => {
             let wrong: Vec<_> = wrong.iter().map(ToString::to_string).collect();
             format!("finds messages {first}..{last} wrong at {}", wrong.join(", "))
