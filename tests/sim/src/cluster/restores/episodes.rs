@@ -103,6 +103,10 @@ impl Cluster {
         for group in Vec::from_iter(self.disks[machine.0].groups()) {
             self.spoil(machine, group, Rot::Wiped);
         }
+        // A configured group that has written nothing would otherwise count as stored and intact.
+        for group in (0..self.setup.groups.len() as u32).map(GroupId) {
+            self.disks[machine.0].begin(group);
+        }
         volume
     }
 
