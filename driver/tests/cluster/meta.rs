@@ -48,6 +48,16 @@ impl Cluster {
     }
 }
 
+/// Whether a node's log says that it can send to both other nodes.
+fn is_connected(cluster: &Cluster, node: usize) -> bool {
+    let log = cluster.log(node);
+    let run = log.rsplit("Starting jetwake").next().unwrap_or_default();
+    (0..3).filter(|other| *other != node).all(|other| {
+        let peer = format!("peer=\"n{}\" address=", other + 1);
+        run.lines().rfind(|line| line.contains(&peer)).is_some_and(|it| it.contains(" connected "))
+    })
+}
+
 #[test]
 fn the_commands_and_metrics_see_streams_and_consumers() {
     let mut cluster = Cluster::stopped();
@@ -91,6 +101,8 @@ fn the_commands_and_metrics_see_streams_and_consumers() {
     let patient = ["--timer", "election_min=1h", "--timer", "election_max=2h"];
     for node in [1, 2, 0] {
         cluster.checked(&[], None);
+        // Healthy followers may still be connecting to each other, and a lost vote would cost an election.
+        wait_for("all connections", || (0..3).all(|at| is_connected(&cluster, at)).then_some(()));
         cluster.stop(node);
         cluster.run_with(node, &patient);
     }
