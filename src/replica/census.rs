@@ -302,7 +302,7 @@ impl Census {
             self.next_round = self.next_round.min(self.led_at + quick * wait);
         }
         if self.round == 0 && self.awaits_learners {
-            // Most such members lead by then, and need no poll.
+            // The delay spares the poll if the store is readable, because the member then leads first.
             self.next_round = self.next_round.min(self.led_at + timers.heartbeat / 2);
         }
         let is_applied = || raft.may_snapshot(true).is_ok_and(|it| it.index == raft.last_index());
