@@ -30,6 +30,10 @@ const BEFORE: u64 = 50;
 /// The subjects of a catchup's messages and acks.
 const MESSAGES: &str = "$JSC.R.";
 const ACKS: &str = "$JSC.ACK.";
+/// When one of these timers expires, a node with an empty directory requests the records after
+/// the log. That makes a real leader step down, which ends the catchup before a slow one shows its disruption.
+const PATIENT: &[&str] =
+    &["--timer=log_catchup_stall=10m", "--timer=election_min=10m", "--timer=election_max=20m"];
 
 async fn publish_large(client: &Client, messages: usize) {
     // Random bytes take long to generate, so each message starts one byte later in the same ones.
@@ -135,6 +139,16 @@ impl Catchup {
         self.stage.matches().await;
     }
 
+    /// The same for a node with [`PATIENT`] timers, which is current only after an election.
+    async fn patient_node_completes(&mut self) {
+        self.stage
+            .node
+            .until("the end", |info| info["jetwake"]["catchup"]["phase"] == "done")
+            .await;
+        self.server_steps_down().await;
+        self.node_completes().await;
+    }
+
     async fn server_completes(&mut self) {
         self.stage.follows(self.server).await;
         self.stage.matches().await;
@@ -185,10 +199,10 @@ async fn a_node_resumes_when_the_leader_is_killed() {
 
 #[tokio::test]
 async fn a_node_resumes_when_messages_are_lost() {
-    let Some(stage) = Stage::new(&Plan::of(Release::Newest, 3), &[]).await else { return };
+    let Some(stage) = Stage::new(&Plan::of(Release::Newest, 3), PATIENT).await else { return };
     // A leader that has sent all messages no longer receives the abort.
     let mut catchup = Catchup::of_node(stage, MANY, MESSAGES, Fate::Lost(3)).await;
-    catchup.node_completes().await;
+    catchup.patient_node_completes().await;
     catchup.assert_resumed();
     let gap = format!("sequence {} did not arrive", BEFORE + 1);
     assert_contains(catchup.stage.node.log(), &gap);
@@ -210,16 +224,9 @@ async fn a_node_resumes_when_the_connection_is_cut(release: Release) {
 
 #[tokio::test]
 async fn a_server_goes_on_when_a_nodes_acks_are_lost() {
-    // When one of these timers expires, a node with an empty directory requests the records after
-    // the log. That makes a real leader step down, and the node would send a second request.
-    const PATIENT: &[&str] =
-        &["--timer=log_catchup_stall=10m", "--timer=election_min=10m", "--timer=election_max=20m"];
     let Some(stage) = Stage::new(&Plan::of(Release::Newest, 3), PATIENT).await else { return };
     let mut catchup = Catchup::of_node(stage, MANY, ACKS, Fate::Lost(20)).await;
-    catchup.stage.node.until("the end", |info| info["jetwake"]["catchup"]["phase"] == "done").await;
-    // The node is current only after an election.
-    catchup.server_steps_down().await;
-    catchup.node_completes().await;
+    catchup.patient_node_completes().await;
     catchup.assert_one_request();
 }
 
