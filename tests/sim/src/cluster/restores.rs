@@ -46,6 +46,8 @@ pub(super) struct Restores {
     has_partners: bool,
     /// The groups that may have two histories.
     forked: BTreeSet<GroupId>,
+    /// The groups that ever may have had two. A replica that was closed when the rules resumed can still have the other.
+    ever_forked: BTreeSet<GroupId>,
     /// The groups for which a restore was ever declared.
     declared: BTreeSet<GroupId>,
 }
@@ -247,6 +249,7 @@ impl Cluster {
     /// Notes that a group may have two histories from now on.
     pub(super) fn fork(&mut self, group: GroupId) {
         if !self.assigned.is_volatile(group) {
+            self.restores.ever_forked.insert(group);
             let is_new = self.restores.forked.insert(group);
             self.coverage.add(waived::FORKED, is_new.into());
             self.losses[group.0 as usize].forgive();
@@ -323,7 +326,7 @@ impl Cluster {
 
     /// Whether all open replicas of a group with two histories have met, and one history has won.
     pub(super) fn has_one_history(&self, group: GroupId) -> bool {
-        if !self.restores.forked.contains(&group) {
+        if !self.restores.ever_forked.contains(&group) {
             return true;
         }
         let mut open = self.machines();
@@ -407,6 +410,31 @@ mod tests {
         cluster.settle();
         let rules: Vec<_> = cluster.violations().iter().map(|violation| violation.rule).collect();
         assert_eq!(rules.first(), Some(&crate::cluster::custody::CUSTODY));
+    }
+
+    #[test]
+    fn a_replica_that_opens_after_the_end_of_a_fork_still_counts_as_a_second_history() {
+        let (group, second) = (GroupId(0), Duration::from_secs(1));
+        let setup = Setup { timers: crate::workload::quick_timers(), ..Setup::stream(2) };
+        let mut cluster = recovering_with(setup);
+        let (survivor, late) = (Machine(0), Machine(1));
+        cluster.add_client(ClientPlan { messages: 3, ..ClientPlan::default() });
+        cluster.run_for(second * 3);
+        cluster.crash(late);
+        cluster.run_for(second * 5);
+        cluster.note_consent(group);
+        cluster.ask(survivor, group, jetwake::Request::Rescue { confirm: true, group: None });
+        cluster.wait_for_leader(group);
+        cluster.fork(group);
+        cluster.end_fork(group);
+        assert!(cluster.has_one_history(group));
+        cluster.crash(survivor);
+        cluster.restart(late);
+        cluster.restart(survivor);
+        cluster.wait("both are open", second, |it| {
+            [survivor, late].iter().all(|at| it.status(*at, group).is_some())
+        });
+        assert!(!cluster.has_one_history(group));
     }
 
     #[test]

@@ -1,10 +1,13 @@
 //! A reload that takes the right to pull from one worker, and a later one that returns it.
 
+use bytes::{Buf, Bytes};
 use jetwake::event::ClientMessage;
 use jetwake::time::{Duration, Time};
 use jetwake_router::User;
 
 pub(crate) const ENDED: &str = "a pull ends with the right to make it";
+/// The start of a pull's subject.
+pub(super) const PULL: &[u8] = b"$JS.API.CONSUMER.MSG.NEXT.";
 /// The time in which a revocation reaches every node, on connections without a fault.
 const SPREAD: Duration = Duration::from_millis(20);
 
@@ -28,13 +31,13 @@ impl Denial {
         user.permissions.publish.deny = vec!["$JS.API.CONSUMER.MSG.NEXT.>".into()];
     }
 
-    /// Whether a client's input is the refusal of one pull.
-    pub(super) fn is_refusal(input: &[u8]) -> bool {
-        let line = input.strip_prefix(
-            b"-ERR 'Permissions Violation for Publish to \"$JS.API.CONSUMER.MSG.NEXT.",
-        );
-        line.and_then(|line| line.strip_suffix(b"\"'\r\n"))
-            .is_some_and(|names| !names.contains(&b'\n'))
+    /// Removes the refusal of one pull from the start of a client's input. Returns whether there was one.
+    pub(super) fn take_refusal(input: &mut Bytes) -> bool {
+        let end = input.iter().position(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        let subject = input[..end].strip_prefix(b"-ERR 'Permissions Violation for Publish to \"");
+        let is_refusal = subject.is_some_and(|it| it.starts_with(PULL) && it.ends_with(b"\"'\r\n"));
+        input.advance(if is_refusal { end } else { 0 });
+        is_refusal
     }
 
     pub(super) fn delay(&mut self, until: Time) {
@@ -53,5 +56,19 @@ impl Denial {
         let number = super::clients::publish_number(&message.payload)?;
         (number >= self.first_denied?)
             .then(|| format!("client {} gets publish {number}", self.client))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pulls_that_were_held_together_are_refused_together() {
+        let refusal = |to| format!("-ERR 'Permissions Violation for Publish to \"{to}\"'\r\n");
+        let (pull, other) = (refusal("$JS.API.CONSUMER.MSG.NEXT.S.C"), refusal("orders"));
+        let mut input = Bytes::from(format!("{pull}{pull}{other}"));
+        assert_eq!([(); 3].map(|()| Denial::take_refusal(&mut input)), [true, true, false]);
+        assert_eq!(input, other);
     }
 }

@@ -22,7 +22,7 @@ use jetwake_router::{
 
 use self::logins::ORPHANED;
 use super::edge::{self, EDGE, Edge};
-use super::rights::Denial;
+use super::rights::{Denial, PULL};
 use super::server::Subscription;
 use crate::dice::Dice;
 use crate::network::Machine;
@@ -53,6 +53,8 @@ struct End {
 
 #[derive(Debug, Default)]
 struct Client {
+    /// The number of its pulls that no router has refused.
+    pulls: u64,
     connection: Option<(Machine, ConnectionId)>,
     subscriptions: BTreeSet<Subscription>,
 }
@@ -294,6 +296,7 @@ impl Routers {
         let parts: [&[u8]; 8] =
             [b"HPUB ", subject, b" ", reply, sizes.as_bytes(), header, payload, b"\r\n"];
         self.write(now, client, &parts.concat());
+        self.clients.entry(client).or_default().pulls += u64::from(subject.starts_with(PULL));
     }
 
     pub(crate) fn perform(&mut self, now: Time, machine: Machine, command: &ClientCommand) {
@@ -351,12 +354,12 @@ impl Routers {
                         self.leaks.extend(denial.and_then(|denial| denial.check(&message)));
                         self.received.push((number, message));
                     }
-                    // A pull is refused alone, because each write of a client is followed by a flush.
-                    let is_refusal = denial.is_some() && Denial::is_refusal(&input);
-                    self.errors.extend(
-                        (!input.is_empty() && !is_refusal)
-                            .then(|| input.escape_ascii().to_string()),
-                    );
+                    // The pulls that waited for a hand-over are refused together, each of them once.
+                    while denial.is_some() && client.pulls > 0 && Denial::take_refusal(&mut input) {
+                        client.pulls -= 1;
+                    }
+                    self.errors
+                        .extend((!input.is_empty()).then(|| input.escape_ascii().to_string()));
                     // The router closes a client that loses a pull over a leaf connection.
                     if denial.is_some()
                         && router.connection(id).is_some_and(|it| it.closed().is_some())
