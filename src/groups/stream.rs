@@ -191,7 +191,7 @@ impl Group {
                 Notice::StoreDamaged(damage) => {
                     self.member.raft.note_damage(context, Damaged::Store(damage));
                 }
-                Notice::GaveUp => self.member.gave_up_messages(),
+                Notice::GaveUp => self.member.gave_up_messages(context),
                 Notice::Stopped(why) => self.member.raft.stop(context, why),
             }
         }

@@ -2,21 +2,43 @@
 //!
 //! A node of release 0.4.0 ignores the id in a record, but refuses a snapshot with a list.
 
+use super::leader::append_entry_of;
 use super::snapshot::InlineSnapshot;
 use super::{Context, Raft, StateForm, lend};
 use crate::ids::Index;
-use crate::wire::Elections;
+use crate::wire::{Election, Elections};
 
 impl Raft {
     /// The id for a term that this member begins now; `None` if the group takes no census. It comes from
     /// the clock, because a configured seed would draw the same number again after a restore.
-    pub(super) fn election_id(&self, context: &Context<'_>) -> Option<[u8; 8]> {
-        let id = context.wall_time().as_nanos() ^ u64::from_le_bytes(*self.me.as_bytes());
-        self.mandate.policy.takes_census.then_some(id.max(1).to_le_bytes())
+    pub(super) fn take_election_id(&mut self, context: &Context<'_>) -> Option<[u8; 8]> {
+        let unique =
+            (context.wall_time().as_nanos() << 1) ^ u64::from_le_bytes(*self.me.as_bytes());
+        let follows_loss = core::mem::take(&mut self.has_unrecorded_loss);
+        let id = self.mandate.policy.takes_census.then(|| Election::id(unique, follows_loss))?;
+        if follows_loss {
+            // A learner that has copied the lost data must need a snapshot, which removes it there too.
+            self.corrupt_through = Some(self.log.last().index.next());
+        }
+        Some(id.to_le_bytes())
+    }
+
+    /// Withdraws the proof that this log continues earlier ones, because its replica goes on without some of
+    /// their data. A leader records that at once, and any other member with its next id.
+    pub(crate) fn withdraw_elections(&mut self, context: &mut Context<'_>) {
+        self.has_unrecorded_loss = true;
+        if self.state.leader().is_some()
+            && let Some(id) = self.take_election_id(context)
+        {
+            self.send_ahead(context, append_entry_of(&[(Election::ENTRY, &id[..])]));
+        }
     }
 
     /// The elections up to a record of the log.
     pub(crate) fn elections_through(&self, index: Index) -> Elections {
+        if self.has_unrecorded_loss {
+            return Elections::default();
+        }
         let mut elections = self.compacted_elections();
         elections.extend(self.log.elections().take_while(|election| election.first <= index));
         elections

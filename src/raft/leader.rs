@@ -262,7 +262,7 @@ impl Raft {
         }
         self.report_role(context.out, Role::Leader);
         let peer_state = self.membership.peer_state_at(self.log.last().index).to_bytes();
-        let id = self.election_id(context);
+        let id = self.take_election_id(context);
         let mut entries = alloc::vec![(EntryKind::PeerState, &peer_state[..])];
         entries.extend(id.as_ref().map(|id| (Election::ENTRY, &id[..])));
         self.send_append(context, append_entry_of(&entries));

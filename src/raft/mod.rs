@@ -187,6 +187,8 @@ pub(crate) struct Raft {
     lost_only_log_end: bool,
     /// See [`take_started_empty`](Self::take_started_empty).
     started_empty: bool,
+    /// Whether the replica has given up data, and no id in the log says so yet.
+    has_unrecorded_loss: bool,
     /// The record that a snapshot must cover to replace corrupt data.
     corrupt_through: Option<Index>,
     /// The catchups of followers that such data has ended since the last snapshot.
@@ -353,6 +355,7 @@ impl Raft {
             mandate: Mandate::default(),
             lost_only_log_end: false,
             started_empty: false,
+            has_unrecorded_loss: false,
             corrupt_through: None,
             blocked_catchups: 0,
             store_target: Index::ZERO,

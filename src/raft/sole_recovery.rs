@@ -145,7 +145,8 @@ impl Raft {
         let renumbers =
             is_survivor || Incarnation::of(self.log.last().term) < Incarnation::of(self.term());
         entries.extend(renumbers.then(|| (EntryKind::PeerState, &alone[..])));
-        let id = self.election_id(context).filter(|_| renumbers);
+        self.has_unrecorded_loss |= renumbers && !is_survivor;
+        let id = renumbers.then(|| self.take_election_id(context)).flatten();
         entries.extend(id.as_ref().map(|id| (Election::ENTRY, &id[..])));
         entries.extend(entry.as_deref().map(|entry| (EntryKind::Normal, entry)));
         if !entries.is_empty() {

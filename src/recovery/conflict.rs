@@ -48,7 +48,7 @@ impl Replica {
 /// |---|---|
 /// | has no client's write in its log, or is in memory | A group in memory promises nothing across such faults. |
 /// | has no client's write after the record from which the other history continues | The other has all its writes. A survivor knows that record from its rescue, and a restored server from its log at the start. |
-/// | is [continued](Replica::continues) by the log of a survivor that was complete | The other has all its writes. |
+/// | is [continued](Replica::continues) by the log of an intact replica of a later incarnation | The other has all its writes. |
 /// | is on a restored disk, and has taken no client's write since the restore | The operator has replaced that replica, and the group did not need it. |
 /// | was left behind by a rescue that needs no consent: as one of two members whose partner went on, or after its removal | It has committed nothing alone. |
 /// | responded to the census of a rescue that needs no consent, has no later write, and is not forked unless its restore was declared | That rescue loses nothing of its own history, or the declaration is the consent. |
@@ -69,8 +69,10 @@ fn has_no_later_write(facts: &Facts<'_>, own: &Replica, other: &Replica) -> bool
         written <= kept && Incarnation::of(written.term) == Incarnation::of(kept.term)
     };
     let is_same_incarnation = Incarnation::of(own.term) == Incarnation::of(other.term);
+    let is_rescued_since = other.condition == Condition::Intact
+        && Incarnation::of(written.term) < Incarnation::of(other.term);
     match other.provenance.kept {
-        _ if other.rescued_whole.is_some_and(is_kept) && other.continues(own) => true,
+        _ if is_rescued_since && other.continues(own) => true,
         kept if own.condition == Condition::Forked => {
             facts.disk.is_bypassed && is_same_incarnation && kept.is_some_and(is_kept)
         }
@@ -215,8 +217,8 @@ mod tests {
 
     #[test]
     fn a_shared_later_election_proves_a_write_whose_own_is_unknown() {
-        assert!(idle_since_upgrade(5).continues(&idle_since_upgrade(5)));
-        assert!(!idle_since_upgrade(5).continues(&idle_since_upgrade(6)));
+        assert!(idle_since_upgrade(4).continues(&idle_since_upgrade(4)));
+        assert!(!idle_since_upgrade(4).continues(&idle_since_upgrade(6)));
         assert!(!idle_since_upgrade(0).continues(&idle_since_upgrade(0)));
     }
 }

@@ -64,7 +64,7 @@ pub(crate) struct Facts<'a> {
     pub(crate) is_counted_alone: bool,
     /// Whether it has just started, and an assigned server that is no member has yet to respond.
     pub(crate) awaits_census: bool,
-    /// Likewise, for a [possible learner](Self::possible_learners).
+    /// Whether it has just started or stepped down, and a [possible learner](Self::possible_learners) has yet to respond.
     pub(crate) awaits_learners: bool,
     pub(crate) cluster: &'a ClusterFacts,
 }
@@ -217,13 +217,24 @@ impl<'a> Facts<'a> {
         servers.filter(move |server| is_possible && !self.cluster.removed.contains(server))
     }
 
-    /// The servers that may have copied the messages of a configured stream's only member. No log names
-    /// a server before it is added.
+    /// Whether this is the intact and only member of a stream in files.
+    fn is_lone_stream(&self) -> bool {
+        let is_lone = self.disk.is_alone && self.disk.is_intact;
+        is_lone && self.kind == Kind::Stream && !self.policy.in_memory
+    }
+
+    /// The servers that a stream's only member is to add.
+    pub(crate) fn assigned_learners(&self) -> impl Iterator<Item = PeerId> {
+        let servers = self.assignment.iter().flat_map(|it| it.servers).copied();
+        servers.filter(|server| *server != self.me && self.is_lone_stream())
+    }
+
+    /// The servers that may have copied the messages of a stream's only member. No log names a server
+    /// before it is added, so in a configured stream that is every server.
     pub(crate) fn possible_learners(&self) -> impl Iterator<Item = PeerId> {
-        let is_lone = self.assignment.is_none() && self.disk.is_alone && self.disk.is_intact;
-        let is_possible = is_lone && self.kind == Kind::Stream && !self.policy.in_memory;
+        let is_possible = self.assignment.is_none() && self.is_lone_stream();
         let servers = self.cluster.servers.iter().copied();
-        servers.filter(move |server| is_possible && *server != self.me)
+        servers.filter(move |it| is_possible && *it != self.me).chain(self.assigned_learners())
     }
 
     /// Whether a stream's log has a configuration that its assignment must not replace. The local meta

@@ -35,6 +35,9 @@ const MIN_PAUSE: Duration = Duration::from_millis(1);
 /// What a stuck group says in the log and in its health.
 const STUCK: &str = "the group cannot elect a leader: start its missing \
     servers, or run `jetwake rescue` if their data is lost";
+/// The same if every server has responded.
+const LOST: &str = "the group cannot elect a leader, because its servers have lost data: \
+    run `jetwake rescue` to continue from what survives";
 /// The same after a declared restore that no replica can continue by itself.
 const IN_DOUBT: &str = "the restored replicas may be of different histories, so the group \
     waits: run `jetwake rescue` to choose";
@@ -146,6 +149,7 @@ impl Census {
         match self.verdict {
             Some(verdict) if verdict.is_in_doubt => IN_DOUBT,
             Some(verdict) if verdict.remedy == Some(Remedy::Restore) => AWAITS_META,
+            Some(verdict) if verdict.is_complete => LOST,
             _ => STUCK,
         }
     }
@@ -283,12 +287,12 @@ impl Census {
         let is_unasked = |peer: &PeerId| {
             !member.raft.members().contains(peer) && !self.replicas.contains_key(peer)
         };
-        let is_starting = !around.had_leader && now.since(self.led_at) < timers.heartbeat * 2;
-        let waits = is_starting && assigned.any(is_unasked)
+        let is_early = now.since(self.led_at) < timers.heartbeat * 2;
+        let waits = is_early && !around.had_leader && assigned.any(is_unasked)
             || now < self.verify_until && self.informant.is_some_and(|it| !self.has_responded(it))
             || member.is_suspended(around, &context.common.cluster);
         let facts = member.facts(around, &context.common.cluster);
-        self.awaits_learners = is_starting && facts.possible_learners().any(|it| is_unasked(&it));
+        self.awaits_learners = is_early && facts.possible_learners().any(|it| is_unasked(&it));
         member.awaits_census = waits;
         member.instruct(context);
         let raft = &member.raft;
@@ -476,11 +480,11 @@ impl Census {
             marks.push(Damage::of_replica(Impairment::DECLARED, what));
         }
         member.is_outlived |= found.any(|it| it.is_outlived);
-        Divergence::note_rescue(member, &found);
+        member.raft.fence(context, LostState::Records, marks);
+        Divergence::note_rescue(member, context, &found);
         self.rejoins = false;
         self.consent_until = Time::ZERO;
         self.chosen_until = Time::ZERO;
-        member.raft.fence(context, LostState::Records, marks);
         member.enter(context, |phase| phase.salvage(plan.is_lossless));
         member.raft.begin_rescue(context, incarnation);
         let has_messages =

@@ -1,6 +1,6 @@
 //! What a replica remembers of a parting of its group's history, and the conflict that it waits in.
 //!
-//! None of this is stored. After a restart the proofs are gone, and the doubt is a conflict.
+//! None of this is stored. After a restart only the elections in the logs prove anything, and any doubt is a conflict.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -26,8 +26,6 @@ pub(crate) const CONFLICT: &str = "this replica may have acknowledged writes tha
 pub(super) struct Divergence {
     /// See [`Provenance::kept`](crate::wire::control::recovery::Provenance::kept).
     kept: Option<LogPoint>,
-    /// See [`Replica::rescued_whole`].
-    rescued_whole: Option<LogPoint>,
     /// The last writes of the other replicas, as the census before this one's rescue saw them.
     overruled: Vec<(PeerId, LogPoint)>,
     /// See [`Disk::is_bypassed`](crate::recovery::facts::Disk::is_bypassed).
@@ -76,7 +74,7 @@ impl Divergence {
             past.leads |= self.has_led && replica.condition != Condition::Intact;
         }
         if replica.condition == Condition::Intact {
-            (past.kept, replica.rescued_whole) = (self.kept, self.rescued_whole);
+            past.kept = self.kept;
             past.overruled =
                 self.overruled.iter().find(|(peer, _)| *peer == recipient).map(|(_, end)| *end);
         }
@@ -98,7 +96,11 @@ impl Divergence {
     }
 
     /// Notes the states from which this replica begins a rescue.
-    pub(super) fn note_rescue(member: &mut Member, found: &Findings<'_>) {
+    pub(super) fn note_rescue(
+        member: &mut Member,
+        context: &mut Context<'_>,
+        found: &Findings<'_>,
+    ) {
         let has_consent = found.has_consent || found.is_chosen;
         let is_cut = Self::of(member).is_cut;
         let own = found.replicas.get(&member.raft.me());
@@ -107,17 +109,19 @@ impl Divergence {
                 && !own.is_term_assumed
                 && (own.condition != Condition::Forked || is_cut)
         };
-        let rescued_whole =
+        let whole_through =
             own.filter(has_all).map(|own| LogPoint { term: own.last_term, index: own.last_index });
-        let kept = own.filter(|_| has_consent).map(|_| rescued_whole.unwrap_or_default());
+        let kept = own.filter(|_| has_consent).map(|_| whole_through.unwrap_or_default());
         // A rescue that needs no consent loses nothing of its own history, but says nothing of another.
         let is_overruled = |other: &Replica| {
             has_consent || other.condition != Condition::Forked || other.provenance.is_declared
         };
         let overruled = found.replicas.iter().filter(|(_, other)| is_overruled(other));
         let overruled = overruled.map(|(peer, other)| (*peer, other.provenance.written));
-        *Self::of(member) =
-            Self { kept, rescued_whole, overruled: overruled.collect(), ..Self::default() };
+        *Self::of(member) = Self { kept, overruled: overruled.collect(), ..Self::default() };
+        if whole_through.is_none() {
+            member.raft.withdraw_elections(context);
+        }
     }
 
     /// Enters or leaves a conflict after a round of the census, and stops a rival that must not go on.
@@ -157,9 +161,10 @@ impl Member {
 
     /// Withdraws the proof that a rescue or restore has kept everything. An absent replica may have the
     /// only copy of a message that this one has given up since.
-    pub(crate) fn gave_up_messages(&mut self) {
+    pub(crate) fn gave_up_messages(&mut self, context: &mut Context<'_>) {
+        self.raft.withdraw_elections(context);
         if let Some(parted) = &mut self.divergence {
-            (parted.kept, parted.rescued_whole) = (Some(LogPoint::default()), None);
+            parted.kept = Some(LogPoint::default());
         }
     }
 
@@ -174,7 +179,7 @@ impl Member {
         let has_served = self.takes_writes(around, context.now, context.timers);
         let has_led = self.raft.leader() == Some(self.raft.me());
         let parted = Divergence::of(self);
-        (parted.kept, parted.rescued_whole) = (None, None);
+        parted.kept = None;
         parted.overruled.clear();
         if has_served {
             parted.has_served_until = context.now + context.timers.lost_quorum;

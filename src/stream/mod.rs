@@ -150,6 +150,8 @@ pub struct Stream {
     pub(crate) clock_lead: i64,
     /// Whether no other replica can supply what this one cannot read; `None` outside a node.
     pub(crate) sole: Option<bool>,
+    /// Whether servers that are no members yet may have copied its messages.
+    pub(crate) has_learners: bool,
     /// Whether this survivor of a rescue may have given up messages. `None` in any other replica, and
     /// once the stream has reached the new incarnation.
     pub(crate) lost_in_rescue: Option<bool>,
@@ -360,6 +362,7 @@ impl Stream {
             suspension: resume::Suspension::default(),
             clock_lead: 0,
             sole: None,
+            has_learners: false,
             lost_in_rescue: None,
             gaps_through: Index::ZERO,
             is_suspended: false,

@@ -333,7 +333,8 @@ impl Stream {
         self.is_current()
             && at_boundary
             && (!self.peers.members.is_empty()
-                || self.sole == Some(false) && context.common.disk.sets_aside)
+                || (self.sole == Some(false) || self.has_learners)
+                    && context.common.disk.sets_aside)
     }
 
     fn read_again(

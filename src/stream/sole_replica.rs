@@ -45,7 +45,7 @@ impl Stream {
     }
 
     /// Completes a read as if the lost messages were deleted, and reports them, if this is the only
-    /// replica and it has read its store. Returns whether it did.
+    /// copy and it has read its store. Returns whether it did.
     pub(in crate::stream) fn pass_over_lost(
         &mut self,
         context: &mut Context<'_>,
@@ -54,7 +54,9 @@ impl Stream {
     ) -> bool {
         // No rescan would reach what this replica gave up at the front while it was the only one.
         let is_given_up = lost.last < self.contents.index.first();
-        if !(is_given_up || self.is_sole()) || !self.is_current() {
+        // A learner that asks for these messages does not have them.
+        let may_be_copied = self.has_learners && !self.server.reads(load);
+        if !(is_given_up || self.is_sole() && !may_be_copied) || !self.is_current() {
             return false;
         }
         self.finish_applying(context);
@@ -129,7 +131,10 @@ impl Stream {
         };
         let waiting = self.contents.awaited.as_ref().is_some_and(|it| it.index > self.applied());
         let catches_up = waiting || matches!(self.phase, Phase::CatchingUp(_));
-        Some(Messages { count: self.contents.index.messages(), last: last.get(), catches_up })
+        // A repair has counted only up to the first lost message, which may be the first of all.
+        let is_repairing = matches!(self.phase, Phase::Restoring(_));
+        let count = self.contents.index.messages().max(is_repairing.into());
+        Some(Messages { count, last: last.get(), catches_up })
     }
 
     /// The last record that is fully applied.

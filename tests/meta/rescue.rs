@@ -6,7 +6,7 @@ mod readers;
 
 use jetwake::command::{Command, LogChange};
 use jetwake::event::{Event, Impairment, Loss, RecoveryStatus, Request, TermAndVote};
-use jetwake::ids::{ByteCount, GroupId, GroupName, Index, PeerId, WriteId};
+use jetwake::ids::{ByteCount, GroupId, GroupName, Index, PeerId, Sequence, WriteId};
 use jetwake::status::Health;
 use jetwake::subject::append_entry;
 use jetwake::time::Duration;
@@ -343,7 +343,7 @@ fn a_replica_reads_all_its_messages_before_it_becomes_the_only_copy() {
 
 #[test]
 fn a_late_server_keeps_its_copy_of_a_message_that_the_survivor_has_given_up() {
-    for is_corrupt in [false, true] {
+    for (is_corrupt, restarts) in [(false, false), (true, false), (false, true), (true, true)] {
         let mut servers = compared_every(Duration::from_secs(3600), 3, 3, "file");
         servers.stop(2);
         publish(&mut servers);
@@ -355,12 +355,51 @@ fn a_late_server_keeps_its_copy_of_a_message_that_the_survivor_has_given_up() {
         servers.corrupt = is_corrupt.then_some(0);
         let first = servers.js("STREAM.MSG.GET.S", r#"{"seq":1}"#);
         assert_eq!(first["error"].is_object(), is_corrupt, "{first}");
+        // The survivor first asks the servers that it is to add.
+        servers.wait(Duration::from_secs(10));
         servers.corrupt = None;
+        if restarts {
+            servers.restart_each([0]);
+        }
         servers.start(2);
         servers.wait(Duration::from_secs(30));
         let conflicts = rescue(&mut servers, 0, false, None);
-        assert_eq!(names(&conflicts).contains(&"S"), is_corrupt, "{conflicts}");
+        assert_eq!(names(&conflicts).contains(&"S"), is_corrupt, "{restarts}: {conflicts}");
     }
+}
+
+#[test]
+fn a_replica_whose_first_message_is_corrupt_outranks_one_that_lags() {
+    let mut servers = compared_every(Duration::from_secs(3600), 5, 5, "file");
+    servers.stop(1);
+    (0..10).for_each(|_| _ = publish(&mut servers));
+    servers.compact("S");
+    servers.loses_sync_replies = [0, 1].into();
+    servers.start(1);
+    servers.wait(Duration::from_secs(10));
+    servers.stop_each([2, 3, 4]);
+    servers.corrupt = Some(0);
+    let read =
+        Request::Read { first: Sequence::new(1), max_messages: 1, bytes: ByteCount::new(1024) };
+    servers.ask(0, servers.group(0, "S").unwrap(), read);
+    let list = rescue(&mut servers, 0, false, Some("S"));
+    let at = names(&list).iter().position(|name| *name == "S").expect("the stream is stuck");
+    assert_eq!(list["groups"][at]["survivor"], server_name(0), "{list}");
+}
+
+#[test]
+fn a_stuck_group_whose_servers_all_respond_names_no_missing_server() {
+    let mut servers = cluster(3, 3, "file");
+    servers.stop_each([1, 2]);
+    let health = |it: &mut Servers| {
+        it.wait(Duration::from_secs(60));
+        it.node(0).health(META, it.now).unwrap().to_string()
+    };
+    assert!(health(&mut servers).contains("start its missing servers"));
+    [1, 2].into_iter().for_each(|at| servers.servers[at].disk = Default::default());
+    servers.start_each([1, 2]);
+    let health = health(&mut servers);
+    assert!(health.contains("`jetwake rescue`") && !health.contains("missing"), "{health}");
 }
 
 #[test]

@@ -46,7 +46,7 @@ pub(crate) struct Log {
     /// The record before the first: the last one that a snapshot covers, or zero.
     base: Position,
     last: Index,
-    /// The first record of each term, ascending, so that `term` needs no disk read.
+    /// The first record of each term and any other with an id, ascending, so that `term` needs no disk read.
     terms: VecDeque<Election>,
     /// Appended and not yet reported durable, ascending.
     writing: VecDeque<(WriteId, Index)>,
@@ -185,16 +185,17 @@ impl Log {
 
     fn note(&mut self, term: Term, record: &Bytes) {
         let index = self.last.next();
-        if self.last().term != term || self.terms.is_empty() {
+        let begins_term = self.last().term != term || self.terms.is_empty();
+        self.writes.note(Position { index, term }, record);
+        let is_write = self.writes.last().index == index;
+        if begins_term || !is_write {
             let id = entry_of_kind(record, Election::ENTRY).and_then(|id| id.try_into().ok());
-            self.terms.push_back(Election {
-                term,
-                first: index,
-                id: id.map_or(0, u64::from_le_bytes),
-            });
+            let id = id.map_or(0, u64::from_le_bytes);
+            if begins_term || id != 0 {
+                self.terms.push_back(Election { term, first: index, id });
+            }
         }
         self.sizes.push(index, record.len() as u64);
-        self.writes.note(Position { index, term }, record);
         self.cache.push(index, record.clone());
         self.last = index;
     }

@@ -3,6 +3,9 @@
 //! Restored servers can use a term again, so each leader gives its term an id, in its first record. A snapshot
 //! encloses its peer state in a list of the last elections. Little-endian: a marker, their number, each one's
 //! term, first index and id, the length of the peer state, and the peer state.
+//!
+//! A list claims that its replica has everything of these elections. A replica that gives up data therefore
+//! appends a new id, with which the list begins again.
 
 use alloc::vec::Vec;
 
@@ -16,11 +19,11 @@ use crate::wire::EntryKind;
 const MARKER: [u8; 4] = [0xFF; 4];
 const ELECTION_BYTES: usize = 24;
 
-/// The start of one term in one log.
+/// The start of one term in one log, or of the part of a term that follows a loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Election {
     pub(crate) term: Term,
-    /// The index of the term's first record.
+    /// The index of its first record.
     pub(crate) first: Index,
     /// Tells it from any other election in that term; zero if its leader has given none.
     pub(crate) id: u64,
@@ -33,6 +36,15 @@ pub(crate) struct Elections(Vec<Election>);
 impl Election {
     /// The kind of the entry with a term's id.
     pub(crate) const ENTRY: EntryKind = EntryKind::Unknown(0xC1);
+
+    /// An id from a number that is unique apart from its lowest bit. That bit says whether it follows a loss.
+    pub(crate) fn id(unique: u64, follows_loss: bool) -> u64 {
+        (unique & !1).max(2) | u64::from(follows_loss)
+    }
+
+    const fn follows_loss(&self) -> bool {
+        self.id & 1 == 1
+    }
 }
 
 impl Elections {
@@ -49,9 +61,13 @@ impl Elections {
         self.0.is_empty()
     }
 
-    /// Adds those of these elections that follow the last one, and drops the oldest beyond the limit.
+    /// Adds those of these elections that follow the last one. Drops those before a loss, and the oldest beyond
+    /// the limit.
     pub(crate) fn extend(&mut self, elections: impl Iterator<Item = Election>) {
         for election in elections {
+            if election.follows_loss() {
+                self.0.clear();
+            }
             if self.0.last().map_or(election.id != 0, |last| last.term < election.term) {
                 self.0.push(election);
             }
@@ -128,9 +144,9 @@ mod tests {
     fn a_list_encloses_a_peer_state_without_changing_it() {
         let peers = vec![PeerId::from_name("n1")];
         let state = PeerState { cluster_size: 1, peers, ..PeerState::default() };
-        let (members, elections) = (state.to_bytes(), list([(2, 7)]));
+        let (members, elections) = (state.to_bytes(), list([(2, 6)]));
         let bytes = elections.around(&members);
-        let fields = [2_u64, 20, 7].map(u64::to_le_bytes);
+        let fields = [2_u64, 20, 6].map(u64::to_le_bytes);
         assert_eq!(
             bytes,
             [&MARKER[..], &[1], fields.as_flattened(), &[18, 0, 0, 0], &members].concat()
@@ -143,10 +159,16 @@ mod tests {
 
     #[test]
     fn a_term_without_an_id_proves_nothing_but_ends_the_one_before() {
-        let elections = list([(1, 5), (2, 0), (3, 6), (3, 9)]);
+        let elections = list([(1, 4), (2, 0), (3, 6), (3, 8)]);
         let found = [1, 2, 3].map(|term| elections.of(Term::new(term)));
-        assert_eq!(found, [Some((5, Some(Index::new(20)))), None, Some((6, None))]);
-        let long = list((1..=100).map(|term| (term, term)));
+        assert_eq!(found, [Some((4, Some(Index::new(20)))), None, Some((6, None))]);
+        let long = list((1..=100).map(|term| (term, term * 2)));
         assert_eq!((long.len(), long.of(Term::new(36))), (Elections::MAX, None));
+    }
+
+    #[test]
+    fn a_loss_begins_the_list_again_also_within_a_term() {
+        let (before, after) = (Election::id(5, false), Election::id(8, true));
+        assert_eq!(list([(1, 2), (2, before), (2, after), (3, 6)]), list([(2, after), (3, 6)]));
     }
 }

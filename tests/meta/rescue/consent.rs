@@ -96,9 +96,9 @@ fn a_former_member_keeps_its_data_in_place_while_the_rescued_group_may_need_it()
     corrupt_snapshot(&mut servers, 0);
     servers.start_each([1, 2]);
     let list = rescue(&mut servers, 0, true, None);
-    // The survivor has restarted, so it cannot prove that it has all records of the meta group.
-    assert_eq!(names(&list), [".meta", ".meta", "S"]);
-    let kept = list["groups"][2]["replicas"].as_array().unwrap().iter().map(|it| &it["messages"]);
+    // The survivor's meta log proves that it has all records, although it has restarted.
+    assert_eq!(names(&list), ["S"]);
+    let kept = list["groups"][0]["replicas"].as_array().unwrap().iter().map(|it| &it["messages"]);
     assert_eq!(kept.collect::<Vec<_>>(), [11, 10, 10], "{list}");
     await_replicas(&mut servers, 3, 12);
 }

@@ -80,15 +80,8 @@ fn a_halted_replica_opens_again_or_copies_its_peers() {
 #[test]
 fn an_only_member_asks_its_learners_before_it_gives_up_a_message() {
     for (failing_reads, is_salvaged) in [(0, true), (10, true), (usize::MAX, false)] {
-        let (mut servers, host) = with_only_replica();
-        servers.serve().unwrap();
-        // The learners copy the log, but cannot prove that, and so are not added.
-        servers.loses_catchups = true;
-        servers.update(json!({ "num_replicas": 3 }));
-        let status = servers.node(host).status(servers.stream(host).unwrap()).unwrap();
-        assert_eq!(status.members.len(), 1);
+        let (mut servers, host) = with_learners();
         servers.stop(host);
-        servers.faulty = host;
         servers.fault = Some(corrupt_first_message);
         servers.failing_reads = failing_reads;
         servers.loses_catchups = false;
@@ -100,6 +93,47 @@ fn an_only_member_asks_its_learners_before_it_gives_up_a_message() {
             servers.converge().and_then(|()| servers.keeps(&servers.acked)).unwrap();
         }
     }
+}
+
+/// The only member of a stream, whose learners have copied its log but cannot prove that, and so are not added.
+fn with_learners() -> (Servers, usize) {
+    let (mut servers, host) = with_only_replica();
+    servers.serve().unwrap();
+    servers.loses_catchups = true;
+    servers.update(json!({ "num_replicas": 3 }));
+    let status = servers.node(host).status(servers.stream(host).unwrap()).unwrap();
+    assert_eq!(status.members.len(), 1);
+    servers.faulty = host;
+    (servers, host)
+}
+
+#[test]
+fn a_running_only_member_asks_its_learners_before_it_gives_up_a_message() {
+    let (mut servers, host) = with_learners();
+    servers.fault = Some(corrupt_first_message);
+    servers.loses_catchups = false;
+    let (first, bytes) = (Sequence::new(1), jetwake::ids::ByteCount::new(1024));
+    let stream = servers.stream(host).unwrap();
+    servers.ask(host, stream, Request::Read { first, max_messages: 1, bytes });
+    servers.wait(SECOND * 10);
+    assert!(servers.fault.is_none(), "the message was not repaired");
+    servers.converge().and_then(|()| servers.keeps(&servers.acked)).unwrap();
+}
+
+#[test]
+fn a_learner_that_was_silent_does_not_keep_a_message_that_was_given_up() {
+    let (mut servers, host) = with_learners();
+    (0..3).for_each(|at| servers.stop(at));
+    servers.fault = Some(corrupt_first_message);
+    servers.loses_catchups = false;
+    servers.start(host);
+    servers.wait(SECOND * 20);
+    let learners = [1, 2].map(|step| (host + step) % 3);
+    learners.into_iter().for_each(|at| servers.start(at));
+    servers.wait(SECOND * 60);
+    assert!(servers.healths().iter().all(Health::is_healthy), "{:?}", servers.healths());
+    let has_first = |at| servers.messages(at).unwrap().contains_key(&1);
+    assert_eq!(learners.map(has_first), [false; 2]);
 }
 
 #[test]

@@ -220,19 +220,25 @@ fn a_server_that_was_down_does_not_outrank_newer_snapshots_of_its_history() {
 
 #[test]
 fn a_server_that_was_down_yields_to_a_restored_only_replica_that_continues_its_log() {
-    let mut servers = Servers::of_shape(Shape::Assigned, 3);
-    (0..3).for_each(|at| servers.start(at));
-    servers.serve().unwrap();
-    servers.stop(2);
-    servers.serve().unwrap();
-    servers.update(json!({ "num_replicas": 1 }));
-    servers.wait(SECOND * 30);
-    let snapshots = servers.stop_all();
-    (0..2).for_each(|at| servers.start_declared(at, snapshots[at].clone()));
-    servers.start(2);
-    servers.wait(SECOND * 90);
-    assert!(servers.healths().iter().all(Health::is_healthy), "{:?}", servers.healths());
-    assert!(servers.publish());
+    for restarts in [false, true] {
+        let mut servers = Servers::of_shape(Shape::Assigned, 3);
+        (0..3).for_each(|at| servers.start(at));
+        servers.serve().unwrap();
+        servers.stop(2);
+        servers.serve().unwrap();
+        servers.update(json!({ "num_replicas": 1 }));
+        servers.wait(SECOND * 30);
+        let snapshots = servers.stop_all();
+        (0..2).for_each(|at| servers.start_declared(at, snapshots[at].clone()));
+        if restarts {
+            servers.serve().unwrap();
+            servers.elect_again(0..2);
+        }
+        servers.start(2);
+        servers.wait(SECOND * 90);
+        assert!(servers.healths().iter().all(Health::is_healthy), "{:?}", servers.healths());
+        assert!(servers.publish());
+    }
 }
 
 #[test]

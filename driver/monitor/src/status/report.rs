@@ -153,7 +153,7 @@ impl Cause {
         match self {
             Self::Offline => "Run a release that supports its configuration, or delete it.",
             Self::Stuck => {
-                "Start the missing servers. If their data is lost, `jetwake rescue` lists what survives, and `jetwake rescue --confirm` continues from that."
+                "Start any missing servers. If data is lost, `jetwake rescue` lists what survives, and `jetwake rescue --confirm` continues from that."
             }
             Self::NoReplica => {
                 "No server that has its data responds: start one, or check the network. If the data is lost, start the server with an empty directory, and the group starts empty."

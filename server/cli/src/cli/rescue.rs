@@ -293,6 +293,10 @@ impl List {
             Some(Conflict { server, .. }) => {
                 format!("add --confirm, or --keep {}", printable(server))
             }
+            None if self.unreachable.is_empty() && self.groups.is_empty() => {
+                "try again later".into()
+            }
+            None if self.unreachable.is_empty() => "add --confirm".into(),
             None if self.groups.is_empty() => {
                 "start the missing servers, or try again later".into()
             }

@@ -62,10 +62,7 @@ impl RecoveryMessage {
                 let bytes = postcard::serialize_with_flavor(&replica.provenance, bytes)?;
                 match replica.elections.is_empty() {
                     true => Ok(bytes),
-                    false => postcard::serialize_with_flavor(
-                        &(&replica.elections, replica.rescued_whole),
-                        bytes,
-                    ),
+                    false => postcard::serialize_with_flavor(&replica.elections, bytes),
                 }
             }
             _ => Ok(bytes),
@@ -80,7 +77,7 @@ impl RecoveryMessage {
             let (provenance, rest) = postcard::take_from_bytes(rest)?;
             replica.provenance = provenance;
             if !rest.is_empty() {
-                (replica.elections, replica.rescued_whole) = postcard::from_bytes(rest)?;
+                replica.elections = postcard::from_bytes(rest)?;
             }
         }
         Ok((sender, message))
@@ -167,9 +164,6 @@ pub(crate) struct Replica {
     /// Those of its readable log. They follow the provenance.
     #[serde(skip)]
     pub(crate) elections: Elections,
-    /// The end of its log before its rescue, if it was complete then. It follows the elections.
-    #[serde(skip)]
-    pub(crate) rescued_whole: Option<LogPoint>,
 }
 
 /// The term and index of a record. Within one history, the greater is the newer.
@@ -203,7 +197,7 @@ pub(crate) struct Provenance {
 /// The messages in a stream's replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Messages {
-    /// The number that it has read and verified.
+    /// The number that it has read and verified, or one if the first is unreadable.
     pub(crate) count: u64,
     pub(crate) last: u64,
     /// Whether the store is missing the end of a snapshot's messages.
