@@ -337,6 +337,41 @@ pub enum Command {
         /// The last sequence that stays.
         after: Sequence,
     },
+    /// Keep, read or release an earlier state of a stream's store. Only with
+    /// [`DiskFeatures::pins`](crate::DiskFeatures::pins).
+    Pin {
+        /// The group.
+        group: GroupId,
+        /// Tells the pin from the group's other ones.
+        pin: u64,
+        /// The operation.
+        operation: PinOperation,
+    },
+}
+
+/// An operation on a *pin*: the messages that a store had at one moment, which a backup reads. A pin needs no
+/// fsync. It ends when its group is closed, reopened or set aside.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum PinOperation {
+    /// Keep the messages that the store has after all earlier changes, even if they are removed or erased
+    /// later. No event completes it.
+    Take,
+    /// Like [`Command::Read`], for those messages. No later read of the pin begins before `first`.
+    Read {
+        /// The id to pass back with the result.
+        id: LoadId,
+        /// The first sequence.
+        first: Sequence,
+        /// The last sequence.
+        last: Sequence,
+        /// Stop after this many messages.
+        messages: usize,
+        /// Stop after this many bytes, but return at least one message.
+        bytes: ByteCount,
+    },
+    /// End the pin, if it exists. No event completes it.
+    Release,
 }
 
 /// An operation on the pages of a stream's index. Pages need no fsync: a node can build them again

@@ -29,6 +29,7 @@
 pub(crate) mod buffered;
 mod log;
 pub(crate) mod opening;
+mod pin;
 mod store;
 
 use alloc::collections::VecDeque;
@@ -38,7 +39,8 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::command::{Command, LogChange, PageOperation, StoreChange};
+use self::pin::Pin;
+use crate::command::{Command, LogChange, PageOperation, PinOperation, StoreChange};
 use crate::config::Config;
 use crate::declared_restore::DeclaredRestore;
 use crate::event::{Damage, Event, Failure, Opened, RecoveryStatus, StoreMark};
@@ -73,6 +75,7 @@ pub struct MemoryDisk {
 struct GroupData {
     log: Buffered<Log>,
     store: Buffered<Store>,
+    pins: SortedMap<u64, Pin>,
     /// The first failure since the group was opened. Later writes fail too, because they must not
     /// take effect without the failed one.
     failed: Option<String>,
@@ -94,16 +97,17 @@ impl MemoryDisk {
     /// Opens a group's data under this id, and returns the contents for [`Event::Opened`].
     pub fn open(&mut self, group: GroupId, name: &GroupName) -> Opened {
         self.open.insert(group, name.clone());
-        let data = self.groups.entry(name.clone()).or_insert_with(|| match self.buffered {
-            true => {
-                GroupData { log: Buffered::default(), store: Buffered::default(), failed: None }
-            }
-            false => GroupData {
-                log: Buffered::write_through(Log::default()),
-                store: Buffered::write_through(Store::copying()),
-                failed: None,
-            },
+        let data = self.groups.entry(name.clone()).or_insert_with(|| {
+            let (log, store) = match self.buffered {
+                true => (Buffered::default(), Buffered::default()),
+                false => (
+                    Buffered::write_through(Log::default()),
+                    Buffered::write_through(Store::copying()),
+                ),
+            };
+            GroupData { log, store, pins: SortedMap::new(), failed: None }
         });
+        data.pins.clear();
         data.failed = None;
         data.log.for_each_copy(|log| log.parts = Vec::new());
         opened(data.log.current(), data.store.current())
@@ -160,10 +164,12 @@ impl MemoryDisk {
                 })
             }
             Command::Page { group, operation } => self.page(group, operation)?,
+            Command::Pin { group, pin, operation } => self.pin(group, pin, operation)?,
             Command::OpenGroup { group, name, .. } => {
                 Event::Opened { group, disk: self.open(group, &name) }
             }
             Command::CloseGroup(group) => {
+                self.data(group).into_iter().for_each(|data| data.pins.clear());
                 self.open.remove(&group);
                 return None;
             }
@@ -336,12 +342,35 @@ impl MemoryDisk {
         let written = self.writable(group).and_then(|data| {
             let checked = data.store.current().check(&change, &mark);
             checked.map_err(|what| data.failed.insert(format!("a store write {what}")).clone())?;
+            data.pins.values_mut().for_each(|pin| pin.keep(data.store.current(), &change));
             data.store.write((change, mark));
             Ok(())
         });
         match written {
             Ok(()) => Event::Stored { through: id },
             Err(what) => Event::StoreFailed { group, failure: failure(what) },
+        }
+    }
+
+    fn pin(&mut self, group: GroupId, pin: u64, operation: PinOperation) -> Option<Event> {
+        match operation {
+            PinOperation::Take => {
+                let data = self.data(group).ok()?;
+                data.pins.insert(pin, Pin::of(data.store.current()));
+                None
+            }
+            PinOperation::Read { id, first, last, messages, bytes } => {
+                Some(self.load(id, group, |data| {
+                    let pin = data.pins.get_mut(&pin).ok_or("the pin has ended")?;
+                    let store = data.store.current();
+                    let (messages, next) = pin.read(store, (first, last), messages, bytes);
+                    Ok(Event::Read { load: id, messages, next })
+                }))
+            }
+            PinOperation::Release => {
+                self.data(group).ok()?.pins.remove(&pin);
+                None
+            }
         }
     }
 

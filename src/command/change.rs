@@ -87,7 +87,7 @@ pub enum StoreChange {
     Remove(Vec<(Sequence, Sequence)>),
     /// Remove some messages and append others, atomically.
     Exchange(Box<Exchange>),
-    /// Remove every message.
+    /// Remove every message, as a purge of the whole stream does.
     Clear,
     /// Update only the mark.
     Mark,

@@ -3,7 +3,7 @@
 use alloc::collections::VecDeque;
 
 use super::disk_watch::{DiskWatch, Oldest};
-use crate::command::{Command, LogChange, Misuse, PageOperation, StoreChange};
+use crate::command::{Command, LogChange, Misuse, PageOperation, PinOperation, StoreChange};
 use crate::event::{Event, StateMachineEvent};
 use crate::groups::Groups;
 use crate::groups::group::Group;
@@ -114,6 +114,7 @@ impl Ledger {
             }
             Command::Read { id, group, .. }
             | Command::ReadSummaries { id, group, .. }
+            | Command::Pin { group, operation: PinOperation::Read { id, .. }, .. }
             | Command::Page {
                 group,
                 operation: PageOperation::Read { id, .. } | PageOperation::Load { id },

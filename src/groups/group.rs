@@ -379,8 +379,8 @@ impl Group {
             Some(Kind::SyncAck { token, bytes: Some(bytes) }) => {
                 stream.handle_catchup_ack(context, token, bytes, payload);
             }
-            // A new member would get the messages that were given up from the old log. It asks again.
-            _ if self.renewal == Renewal::Writing && self.member.raft.others().is_empty() => {}
+            // A learner asks again.
+            _ if self.hides_log() => {}
             _ => self.member.raft.handle_message(context, from, subject, reply, payload),
         }
         Effect::Any

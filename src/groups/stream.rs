@@ -23,6 +23,8 @@ use crate::wire::{ApiError, EntryKind, StreamAssignment};
 pub(super) enum Renewal {
     Done,
     Due,
+    /// It is due once the log says that messages were given up.
+    AfterLoss,
     Writing,
 }
 
@@ -168,7 +170,7 @@ impl Group {
             any = true;
             match notice {
                 Notice::Ready | Notice::CaughtUp | Notice::Renewing => {
-                    if notice == Notice::Renewing {
+                    if notice == Notice::Renewing && self.renewal != Renewal::AfterLoss {
                         self.renewal = Renewal::Due;
                     }
                     self.member.raft.set_may_lead(stream.is_current());
@@ -191,16 +193,37 @@ impl Group {
                 Notice::StoreDamaged(damage) => {
                     self.member.raft.note_damage(context, Damaged::Store(damage));
                 }
-                Notice::GaveUp => self.member.gave_up_messages(context),
+                Notice::GaveUp => {
+                    self.renewal = Renewal::AfterLoss;
+                    self.member.gave_up_messages(context);
+                }
                 Notice::Stopped(why) => self.member.raft.stop(context, why),
             }
         }
         any
     }
 
+    /// Whether a new member would get messages that were given up from the old log, or keep its own copies.
+    pub(super) fn hides_log(&self) -> bool {
+        let raft = &self.member.raft;
+        let awaits_snapshot = match self.renewal {
+            Renewal::Writing => true,
+            Renewal::AfterLoss => raft.leader().is_some(),
+            Renewal::Due | Renewal::Done => false,
+        };
+        awaits_snapshot && raft.others().is_empty()
+    }
+
     /// Starts a snapshot to replace one that describes messages which were since repaired.
     pub(super) fn replace_snapshot(&mut self, context: &mut Context<'_>) {
         let StateMachine::Stream(stream) = &mut self.machine else { return };
+        if self.renewal == Renewal::AfterLoss
+            && self.member.raft.has_applied_loss()
+            && !stream.snapshotting()
+            && !self.member.raft.snapshotting()
+        {
+            self.renewal = Renewal::Due;
+        }
         self.renewal = match self.renewal {
             Renewal::Due
                 if self.member.raft.may_snapshot(true).is_ok() && stream.snapshot(context) =>

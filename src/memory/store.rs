@@ -51,8 +51,19 @@ impl Store {
         max_messages: usize,
         bytes: ByteCount,
     ) -> (Vec<StoredMessage>, Option<Sequence>) {
+        self.read_from(self.messages.range(first..), last, max_messages, bytes)
+    }
+
+    /// Like [`read`](Self::read), for the first of these messages.
+    pub(super) fn read_from<'a>(
+        &self,
+        source: impl Iterator<Item = (&'a Sequence, &'a Bytes)>,
+        last: Sequence,
+        max_messages: usize,
+        bytes: ByteCount,
+    ) -> (Vec<StoredMessage>, Option<Sequence>) {
         let (mut messages, mut left) = (Vec::new(), bytes.get());
-        for (&sequence, record) in self.messages.range(first..).take_while(|(at, _)| **at <= last) {
+        for (&sequence, record) in source.take_while(|(at, _)| **at <= last) {
             let length = record.len() as u64;
             if !messages.is_empty() && (messages.len() >= max_messages || length > left) {
                 return (messages, Some(sequence));
@@ -138,20 +149,22 @@ impl Store {
 
     /// Performs a change, without [checking](Self::check) it.
     pub fn apply(&mut self, change: &StoreChange, mark: &StoreMark) {
+        if matches!(change, StoreChange::Clear) {
+            // That is faster than removing each message.
+            self.messages.clear();
+        }
+        for (first, last) in removed_by(change).filter(|(first, last)| first <= last) {
+            self.messages.extract_if(first..=last, |_, _| true).for_each(drop);
+        }
         match change {
             StoreChange::Messages { block, places } => self.add(block, places),
-            StoreChange::Remove(ranges) | StoreChange::EraseRanges(ranges) => self.remove(ranges),
-            StoreChange::Exchange(exchange) => {
-                self.remove(&exchange.removed);
-                self.add(&exchange.block, &exchange.places);
-            }
-            StoreChange::Mend(repair) => {
-                self.remove(&[(repair.first, repair.last)]);
-                self.add(&repair.block, &repair.places);
-            }
-            StoreChange::Erase(sequence) => self.remove(&[(*sequence, *sequence)]),
-            StoreChange::Clear => self.messages.clear(),
-            StoreChange::Mark => {}
+            StoreChange::Exchange(exchange) => self.add(&exchange.block, &exchange.places),
+            StoreChange::Mend(repair) => self.add(&repair.block, &repair.places),
+            StoreChange::Remove(_)
+            | StoreChange::EraseRanges(_)
+            | StoreChange::Erase(_)
+            | StoreChange::Clear
+            | StoreChange::Mark => {}
             StoreChange::OnlyAdds(bytes) => self.only_adds = Some(bytes.clone()),
             StoreChange::Configure(bytes) => self.configured = Some(bytes.clone()),
             StoreChange::Schedules(bytes) => self.schedules = Some(bytes.clone()),
@@ -179,12 +192,19 @@ impl Store {
             self.messages.insert(place.sequence, record);
         }
     }
+}
 
-    fn remove(&mut self, ranges: &[(Sequence, Sequence)]) {
-        for (first, last) in ranges.iter().filter(|(first, last)| first <= last) {
-            self.messages.extract_if(*first..=*last, |_, _| true).for_each(drop);
-        }
-    }
+/// The ranges of sequences that a change removes.
+pub(super) fn removed_by(change: &StoreChange) -> impl Iterator<Item = (Sequence, Sequence)> {
+    let (ranges, range): (&[_], _) = match change {
+        StoreChange::Remove(ranges) | StoreChange::EraseRanges(ranges) => (ranges, None),
+        StoreChange::Exchange(exchange) => (&exchange.removed, None),
+        StoreChange::Mend(repair) => (&[], Some((repair.first, repair.last))),
+        StoreChange::Erase(sequence) => (&[], Some((*sequence, *sequence))),
+        StoreChange::Clear => (&[], Some((Sequence::ZERO, Sequence::MAX))),
+        _ => (&[], None),
+    };
+    ranges.iter().copied().chain(range)
 }
 
 impl Contents for Store {

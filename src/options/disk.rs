@@ -30,12 +30,21 @@ pub struct DiskFeatures {
     /// It includes the commands that bring replicas back: `ListCopies`, `Reinstate`, `Reopen`,
     /// `SetAsideIfWritten`, `SetAsideUnassigned` and `CutStream`.
     pub generations: bool,
+    /// [`Command::Pin`](crate::Command::Pin). Without it, a backup fails if one of its messages is
+    /// removed before it has been read.
+    pub pins: bool,
 }
 
 impl DiskFeatures {
     /// A disk that performs every command.
-    pub const ALL: Self =
-        Self { summaries: true, pages: true, erases: true, sets_aside: true, generations: true };
+    pub const ALL: Self = Self {
+        summaries: true,
+        pages: true,
+        erases: true,
+        sets_aside: true,
+        generations: true,
+        pins: true,
+    };
 
     /// A disk that performs only the required commands.
     pub const NONE: Self = Self {
@@ -44,5 +53,6 @@ impl DiskFeatures {
         erases: false,
         sets_aside: false,
         generations: false,
+        pins: false,
     };
 }

@@ -4,7 +4,7 @@
 
 use alloc::collections::VecDeque;
 
-use crate::command::{Command, PageOperation};
+use crate::command::{Command, PageOperation, PinOperation};
 use crate::event::Event;
 use crate::ids::{GroupId, LoadId, StoreId, WriteId};
 use crate::internal::hashed::HashMap;
@@ -63,6 +63,7 @@ impl Numbering {
             | Command::LoadSnapshot { id, .. }
             | Command::Read { id, .. }
             | Command::ReadSummaries { id, .. }
+            | Command::Pin { operation: PinOperation::Read { id, .. }, .. }
             | Command::Page {
                 operation: PageOperation::Read { id, .. } | PageOperation::Load { id },
                 ..

@@ -17,8 +17,7 @@ impl Raft {
         let follows_loss = core::mem::take(&mut self.has_unrecorded_loss);
         let id = self.mandate.policy.takes_census.then(|| Election::id(unique, follows_loss))?;
         if follows_loss {
-            // A learner that has copied the lost data must need a snapshot, which removes it there too.
-            self.corrupt_through = Some(self.log.last().index.next());
+            self.loss_at = self.log.last().index.next();
         }
         Some(id.to_le_bytes())
     }
@@ -26,12 +25,18 @@ impl Raft {
     /// Withdraws the proof that this log continues earlier ones, because its replica goes on without some of
     /// their data. A leader records that at once, and any other member with its next id.
     pub(crate) fn withdraw_elections(&mut self, context: &mut Context<'_>) {
-        self.has_unrecorded_loss = true;
+        self.has_unrecorded_loss = self.mandate.policy.takes_census;
         if self.state.leader().is_some()
             && let Some(id) = self.take_election_id(context)
         {
             self.send_ahead(context, append_entry_of(&[(Election::ENTRY, &id[..])]));
         }
+    }
+
+    /// Whether a snapshot of the applied state would cover the record that follows the last loss. A learner
+    /// that has copied the lost data then needs that snapshot, which removes the data there too.
+    pub(crate) fn has_applied_loss(&self) -> bool {
+        !self.has_unrecorded_loss && self.applies.applied() >= self.loss_at
     }
 
     /// The elections up to a record of the log.

@@ -43,6 +43,13 @@ impl Raft {
         self.ask_leader_for_record(context);
     }
 
+    /// Has an only member ask the other assigned servers for a corrupt record, because it may be adding them.
+    pub(crate) fn ask_for_records(&mut self, assigned: &[PeerId]) {
+        if self.recovery.tail().is_some() {
+            self.membership.set_learners(if self.membership.is_alone() { assigned } else { &[] });
+        }
+    }
+
     /// Handles a member's response to a record request. Several members may respond to each.
     pub(super) fn handle_record_response(
         &mut self,
@@ -50,7 +57,8 @@ impl Raft {
         from: Option<PeerId>,
         record: &Bytes,
     ) -> Result<(), DropReason> {
-        self.membership.check_member(from.filter(|peer| !self.others_ever().contains(peer)))?;
+        let holders = self.membership.record_holders();
+        self.membership.check_member(from.filter(|peer| !holders.contains(peer)))?;
         let entry = AppendEntry::decode(record)?;
         if self.recovery.tail().is_some_and(|tail| tail.is_missing(&self.log, &entry)) {
             // A copy, because a slice would keep the peer's whole frame in memory.

@@ -413,6 +413,7 @@ fn found_blindly(facts: &Facts<'_>, found: &Findings<'_>) -> Option<Decision> {
         && found.leaderless_for >= found.timers.lost_quorum;
     let action = if found.has_consent { Action::GoOnAlone } else { Action::Wait };
     let verdict = Verdict {
+        awaits_meta_group: false,
         survivor: facts.me,
         may_elect: false,
         is_complete: false,

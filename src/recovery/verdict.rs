@@ -47,6 +47,8 @@ pub(crate) struct Verdict {
     pub(crate) may_elect: bool,
     /// Whether every server that could have a replica has described it.
     pub(crate) is_complete: bool,
+    /// Whether all servers respond, but one does not know its assignments yet.
+    pub(crate) awaits_meta_group: bool,
     pub(crate) remedy: Option<Remedy>,
     /// Whether the group waits only because no restored log provably continues all the others.
     pub(crate) is_in_doubt: bool,
@@ -329,6 +331,11 @@ impl View<'_> {
             }
             replica => replica.is_some_and(Replica::exists),
         });
+        let condition_of =
+            |peer| self.replicas.get(peer).map(|it| it.condition).unwrap_or_default();
+        let electorate = self.electorate();
+        let has = |condition| electorate.iter().any(|peer| condition_of(peer) == condition);
+        let awaits_meta_group = has(Condition::AwaitsMetaGroup) && !has(Condition::Unreachable);
         let any = |condition| self.existing().any(|(_, it)| it.condition == condition);
         let holders = self.existing().filter(|(_, it)| it.has_records()).count();
         let is_restored = self.existing().any(|(_, it)| it.is_displaced());
@@ -359,6 +366,7 @@ impl View<'_> {
                 survivor,
                 may_elect: false,
                 is_complete,
+                awaits_meta_group,
                 remedy,
                 is_in_doubt: false,
             });
@@ -380,7 +388,7 @@ impl View<'_> {
             }
             () => (self.target.is_none() && self.is_alone(self.me)).then_some(Remedy::Alone),
         };
-        Some(Verdict { survivor, may_elect, is_complete, remedy, is_in_doubt })
+        Some(Verdict { survivor, may_elect, is_complete, awaits_meta_group, remedy, is_in_doubt })
     }
 }
 

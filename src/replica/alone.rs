@@ -15,6 +15,9 @@ impl Member {
     pub(crate) fn review_company(&mut self, context: &mut Context<'_>, around: &Surroundings<'_>) {
         self.company = self.facts(around, &context.common.cluster).company();
         self.instruct(context);
+        if let Some(assignment) = around.assignment {
+            self.raft.ask_for_records(assignment.servers);
+        }
     }
 
     /// Whether no other server can have the group, so that there may be steps to take.

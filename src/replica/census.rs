@@ -41,8 +41,8 @@ const LOST: &str = "the group cannot elect a leader, because its servers have lo
 /// The same after a declared restore that no replica can continue by itself.
 const IN_DOUBT: &str = "the restored replicas may be of different histories, so the group \
     waits: run `jetwake rescue` to choose";
-/// The same for a restored group that could go on if its servers knew their assignments.
-const AWAITS_META: &str = "the restored group waits for the meta group, which has no leader: \
+/// The same for a group that might go on if its servers knew their assignments.
+const AWAITS_META: &str = "the group waits for the meta group, which has no leader: \
     `jetwake rescue` shows why";
 
 /// The state of a census.
@@ -67,6 +67,8 @@ pub(crate) struct Census {
     pub(super) rejoins: bool,
     /// Whether the recovery status on the disk says so.
     pub(super) has_marked_disk: bool,
+    /// The cause for being stuck that it has last reported.
+    reported: &'static str,
     /// See [`Facts::awaits_learners`].
     awaits_learners: bool,
     /// Whether another replica's log has named this server as a member.
@@ -116,6 +118,7 @@ impl Census {
             verify_until: Time::ZERO,
             rejoins: false,
             has_marked_disk: false,
+            reported: "",
             awaits_learners: false,
             was_named: false,
             stop_after: None,
@@ -150,6 +153,7 @@ impl Census {
             Some(verdict) if verdict.is_in_doubt => IN_DOUBT,
             Some(verdict) if verdict.remedy == Some(Remedy::Restore) => AWAITS_META,
             Some(verdict) if verdict.is_complete => LOST,
+            Some(verdict) if verdict.awaits_meta_group => AWAITS_META,
             _ => STUCK,
         }
     }
@@ -418,9 +422,10 @@ impl Census {
         }
         if !is_stuck {
             member.get_unstuck();
-        } else if member.phase() != Phase::Stuck {
+        } else if member.phase() != Phase::Stuck || self.reported != self.why_stuck() {
             member.enter(context, Phase::get_stuck);
-            context.out.report(member.id, Report::Stuck(self.why_stuck().into()));
+            self.reported = self.why_stuck();
+            context.out.report(member.id, Report::Stuck(self.reported.into()));
         }
         let raft = &mut member.raft;
         match action {

@@ -584,7 +584,9 @@ impl Stream {
             if request.keep == 0 {
                 self.purges.note(request.filter, before.previous().min(purge.last));
             }
-            Some(core::mem::take(&mut changes.removed)).filter(|it| !it.is_empty()).map(ranges)
+            let removed = Some(core::mem::take(&mut changes.removed)).filter(|it| !it.is_empty());
+            let is_whole = self.contents.index.messages() == 0;
+            removed.map(|removed| if is_whole { StoreChange::Clear } else { ranges(removed) })
         };
         if let Some(change) = change {
             // The mark of this change must count the current entry as applied.

@@ -1,4 +1,4 @@
-//! Reads chosen messages from the store, for consumers, gets, mirrors and backups.
+//! Reads chosen messages from the store, for consumers, gets and mirrors.
 //!
 //! The store reads ranges. A fetch covers its sequences with few of them, and collects the results.
 
@@ -34,7 +34,6 @@ pub(crate) enum Reader {
     Get,
     /// A mirror or source of the stream.
     Source,
-    Backup,
 }
 
 /// The result of a fetch.
@@ -240,7 +239,7 @@ impl Fetches {
             found.sort_unstable_by_key(|message| message.sequence);
             let exists = |sequence: Sequence| contents.index.contains(sequence);
             let returned = found.iter().filter(|message| exists(message.sequence)).count();
-            if !matches!(*reader, Reader::Get | Reader::Backup) {
+            if *reader != Reader::Get {
                 found.retain(|message| exists(message.sequence));
             }
             if returned != wanted.iter().filter(|sequence| exists(**sequence)).count() {

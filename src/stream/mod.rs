@@ -64,6 +64,7 @@ mod state;
 pub(crate) mod store;
 #[cfg(test)]
 mod tests;
+mod to_backup;
 pub(crate) mod trail;
 mod transform;
 pub(crate) mod turn;
@@ -124,6 +125,7 @@ pub(crate) use reconfigure::check_described;
 pub(crate) use repair::fetch::Donor;
 pub(crate) use scrub::Compared;
 pub use state::{decode_snapshot, ids_in_snapshot};
+pub(crate) use to_backup::{BackupRead, Pin};
 
 /// One replica of a stream.
 #[derive(Debug)]
@@ -150,8 +152,9 @@ pub struct Stream {
     pub(crate) clock_lead: i64,
     /// Whether no other replica can supply what this one cannot read; `None` outside a node.
     pub(crate) sole: Option<bool>,
-    /// Whether servers that are no members yet may have copied its messages.
-    pub(crate) has_learners: bool,
+    backup_reads: to_backup::BackupReads,
+    /// The number of servers that are no members yet, and may have copied its messages.
+    pub(crate) learners: usize,
     /// Whether this survivor of a rescue may have given up messages. `None` in any other replica, and
     /// once the stream has reached the new incarnation.
     pub(crate) lost_in_rescue: Option<bool>,
@@ -362,7 +365,8 @@ impl Stream {
             suspension: resume::Suspension::default(),
             clock_lead: 0,
             sole: None,
-            has_learners: false,
+            backup_reads: Default::default(),
+            learners: 0,
             lost_in_rescue: None,
             gaps_through: Index::ZERO,
             is_suspended: false,
@@ -622,6 +626,7 @@ impl Stream {
             publisher.handle_read(context, load, messages);
         }
         self.reads.handle_read(context, &self.acks, load, messages, next);
+        self.backup_reads.handle_read(context, load, messages, next);
         let current = self.is_current();
         self.reads.fetches.handle_read(context, &mut self.contents, current, load, messages, next);
         self.with_scrubber(context, |it, turn, exact| {
@@ -637,6 +642,8 @@ impl Stream {
         load: LoadId,
         lost: LostMessages,
     ) {
+        // A backup goes on, and fails at its end if it lacks a message.
+        self.backup_reads.handle_read(context, load, &[], Some(lost.last.next()));
         if self.pass_over_lost(context, load, &lost) {
             return;
         }
@@ -666,6 +673,7 @@ impl Stream {
         }
         self.handle_page(context, load, Err(why));
         self.server.handle_read_failed(context, load, why);
+        self.backup_reads.read_failed(load, why);
         if let Some(mut publisher) = self.publisher() {
             publisher.handle_read_failed(context, load);
         }

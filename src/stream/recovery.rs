@@ -333,7 +333,7 @@ impl Stream {
         self.is_current()
             && at_boundary
             && (!self.peers.members.is_empty()
-                || (self.sole == Some(false) || self.has_learners)
+                || (self.sole == Some(false) || self.learners > 0)
                     && context.common.disk.sets_aside)
     }
 

@@ -1,5 +1,7 @@
 //! Backup and restore.
 
+mod under_load;
+
 use bytes::{Bytes, BytesMut};
 use jetwake::event::{ClientEvent, ClientMessage};
 use jetwake::ids::{ByteCount, Sequence};
@@ -426,8 +428,8 @@ fn a_backup_follows_the_window_of_its_client_while_publishing_goes_on() {
     begin_backup(&mut servers, request.clone());
     ok(servers.js("STREAM.MSG.DELETE.S", &json!({"seq": 400}).to_string()));
     let (archive, _) = receive(&mut servers, |servers| drop(servers.js_publish("s.a", "later")));
-    assert_eq!(sequences(&archive), (1..200).map(|number| 2 * number).collect::<Vec<_>>());
-    assert_eq!(entries(&archive).len(), 201, "there is no consumer");
+    assert_eq!(sequences(&archive), (1..=200).map(|number| 2 * number).collect::<Vec<_>>());
+    assert_eq!(entries(&archive).len(), 202, "there is no consumer");
 
     begin_backup(&mut servers, request.clone());
     servers.set_max_payload(50_000);

@@ -388,18 +388,50 @@ fn a_replica_whose_first_message_is_corrupt_outranks_one_that_lags() {
 }
 
 #[test]
+fn the_catchup_of_one_learner_gives_up_no_message_that_another_has() {
+    let mut servers = compared_every(Duration::from_secs(3600), 3, 1, "file");
+    let host = servers.hosts("S")[0];
+    let [ahead, behind] = servers.others(host)[..] else { panic!("three servers") };
+    servers.transfer_meta(host);
+    servers.loses_catchups = true;
+    servers.js_configure("UPDATE", &json!({ "name": "S", "num_replicas": 3 }));
+    servers.wait(Duration::from_secs(5));
+    let has_copied = |at| {
+        servers.node(at).status(servers.group(at, "S").unwrap()).unwrap().applied > Index::ZERO
+    };
+    let (ahead, behind) = if has_copied(ahead) { (ahead, behind) } else { (behind, ahead) };
+    servers.compact("S");
+    // The member goes on with the other learner, which needs the messages from its store.
+    servers.loses_sync_replies = [ahead].into();
+    servers.stop(ahead);
+    servers.wait_for("a catchup", |it| {
+        it.node(behind).status(it.group(behind, "S").unwrap()).unwrap().applied > Index::ZERO
+            || it.node(behind).status(it.group(behind, "S").unwrap()).unwrap().commit > Index::ZERO
+    });
+    servers.start(ahead);
+    (servers.corrupt, servers.loses_catchups) = (Some(host), false);
+    servers.loses_sync_replies.clear();
+    servers.wait(Duration::from_secs(60));
+    assert_eq!(servers.corrupt, None, "the message was not repaired");
+}
+
+#[test]
 fn a_stuck_group_whose_servers_all_respond_names_no_missing_server() {
     let mut servers = cluster(3, 3, "file");
     servers.stop_each([1, 2]);
     let health = |it: &mut Servers| {
         it.wait(Duration::from_secs(60));
-        it.node(0).health(META, it.now).unwrap().to_string()
+        let groups = [META, it.group(0, "S").unwrap()];
+        groups.map(|group| it.node(0).health(group, it.now).unwrap().to_string())
     };
-    assert!(health(&mut servers).contains("start its missing servers"));
+    assert!(health(&mut servers).iter().all(|it| it.contains("start its missing servers")));
     [1, 2].into_iter().for_each(|at| servers.servers[at].disk = Default::default());
     servers.start_each([1, 2]);
-    let health = health(&mut servers);
-    assert!(health.contains("`jetwake rescue`") && !health.contains("missing"), "{health}");
+    for health in health(&mut servers) {
+        assert!(health.contains("`jetwake rescue`") && !health.contains("missing"), "{health}");
+        let (_, cause) = health.split_once("; ").unwrap();
+        assert!(servers.stuck.iter().any(|logged| logged == cause), "{:?}", servers.stuck);
+    }
 }
 
 #[test]

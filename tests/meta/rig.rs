@@ -76,6 +76,8 @@ pub(crate) struct Rig {
     pub(crate) complaints: Vec<String>,
     /// The number of reports that the servers have sent about themselves.
     pub(crate) server_reports: usize,
+    /// The causes that stuck groups have logged.
+    pub(crate) stuck: Vec<String>,
     /// The number of snapshots of the meta group that were refused.
     pub(crate) refused_snapshots: usize,
     /// The messages whose index a stream keeps in memory, from a server's next start on.
@@ -282,6 +284,7 @@ impl Rig {
                 self.reported_members.insert(at, members.len());
             }
             (Some(META), Report::SnapshotRefused(_)) => self.refused_snapshots += 1,
+            (_, Report::Stuck(why)) => self.stuck.push(why.to_string()),
             (_, Report::WentBack { .. }) => self.went_back += 1,
             (_, Report::Differs { .. }) => panic!("{group:?}: {report:?}"),
             // A removed member may respond once more.

@@ -89,6 +89,8 @@ struct Watch {
     fault: Option<fn(Event) -> Event>,
     /// The number of reads that still fail on the other servers.
     failing_reads: usize,
+    /// Whether a store's fsync takes a second.
+    syncs_slowly: bool,
     /// The state machines of the plain group.
     entries: BTreeMap<usize, BTreeMap<u64, Bytes>>,
     /// The groups of deleted streams that were set aside.
@@ -121,6 +123,10 @@ impl Hooks for Watch {
                 servers.silent.remove(&at);
             }
             Command::Store { change: StoreChange::Mend(_), .. } => servers.fault = None,
+            &Command::SyncStore { group, through } if servers.syncs_slowly => {
+                servers.queue_after(SECOND, at, Event::StoreSynced { group, through });
+                return None;
+            }
             Command::OpenGroup { group, name, .. } => {
                 servers.names.insert((at, *group), name.clone());
             }

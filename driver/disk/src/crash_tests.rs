@@ -7,6 +7,8 @@ mod conformance;
 mod damage;
 mod encoding;
 mod erasure;
+mod pins;
+mod purges;
 mod reads;
 mod rig;
 mod sectors;

@@ -13,6 +13,7 @@ mod compression;
 mod cut;
 mod erasure;
 mod indexing;
+mod pins;
 mod reads;
 mod reclaim;
 mod saved_indexes;
@@ -40,6 +41,7 @@ use self::compression::Compression;
 pub(crate) use self::erasure::Overwrite;
 use self::erasure::Overwriting;
 use self::indexing::Indexed;
+use self::pins::Pins;
 use self::reclaim::Reclaim;
 use self::space::Room;
 pub(crate) use self::space::{KEPT_FOR_START, RESERVE};
@@ -182,6 +184,7 @@ pub(crate) struct Engine {
     room: Room,
     reclaim: Reclaim,
     overwriting: Overwriting,
+    pins: Pins,
     verifier: Verifier,
     protector: Protector,
     compression: Compression,
@@ -244,6 +247,7 @@ impl Engine {
             | Command::SyncStore { group, .. }
             | Command::Read { group, .. }
             | Command::ReadSummaries { group, .. }
+            | Command::Pin { group, .. }
             | Command::SetAside(group)
             | Command::Reopen(group)
                 if self.memory.is_open(group) =>
@@ -258,6 +262,7 @@ impl Engine {
                 (self.out.report)(Event::Opened { group, disk });
             }
             Command::Page { group, operation } => self.page(group, operation),
+            Command::Pin { group, pin, operation } => self.pin(group, pin, operation),
             Command::SetAside(group) => self.set_aside(group),
             Command::CutStream { name, after } => self.cut_stream(&name, after),
             Command::SetAsideIfWritten { name, since } => self.set_aside_if_written(&name, since),
@@ -270,11 +275,13 @@ impl Engine {
             Command::Reinstate(copy) => self.reinstate(&copy),
             Command::CloseGroup(group) => {
                 self.open.remove(&group);
+                self.unpin(group);
                 (self.out.jobs)(Job::Page(PageJob::Closed(group)));
                 self.in_memory(command);
             }
             Command::EraseGroup(ref name) => {
                 self.erase(name.as_str());
+                self.warn_of_copies(name);
                 self.in_memory(command);
             }
             Command::Write { id, group, change } => {
@@ -355,6 +362,16 @@ impl Engine {
         if let Some(number) = self.numbers.remove(name) {
             // This fails only for a group that does not exist.
             let _ = self.apply(number, Change::Erase);
+        }
+    }
+
+    /// Names the copies of a group that were set aside. They keep its messages although it is erased.
+    fn warn_of_copies(&self, name: &GroupName) {
+        let prefix = format!("{name}{ASIDE}");
+        let copies =
+            self.numbers.range(prefix.clone()..).take_while(|it| it.0.starts_with(&prefix));
+        for (_, number) in copies {
+            unclaimed::warn_of_set_aside(self.volume.path(), &self.state.groups[number]);
         }
     }
 
@@ -664,6 +681,7 @@ impl Engine {
             self.check_room();
             self.preserve_corrupt();
             self.finish_overwrites();
+            self.start_overwrites();
             self.look_for_garbage();
             self.report_memory();
         }

@@ -41,8 +41,9 @@ pub(crate) fn write(
 ) -> Result<u64, WriteError> {
     // A reader that does not know the fields after the state ignores them.
     let stale: Vec<_> = state.groups.values().map(|group| &group.stale).collect();
-    let body =
-        encode(&(position, state, true, &state.in_place, stale, &state.saved_indexes), Vec::new());
+    let remains: Vec<_> = state.groups.values().map(|group| &group.remains).collect();
+    let fields = (position, state, true, &state.in_place, stale, &state.saved_indexes, remains);
+    let body = encode(&fields, Vec::new());
     let mut copy = codec::seal_metadata(volume.cipher().as_ref(), body);
     copy.splice(..0, *MAGIC);
     copy.extend(Seed(0).sum(&copy).to_le_bytes());
@@ -92,7 +93,10 @@ fn decode(cipher: Option<&Cipher>, stored: &[u8]) -> Option<Index> {
         postcard::take_from_bytes::<(Position, State)>(body).ok()?;
     match rest.get(1..).and_then(|rest| postcard::take_from_bytes::<(_, Vec<_>)>(rest).ok()) {
         Some(((in_place, stale), rest)) => {
-            state.saved_indexes = postcard::from_bytes(rest).unwrap_or_default();
+            let (saved_indexes, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
+            let remains: Vec<_> = postcard::from_bytes(rest).unwrap_or_default();
+            state.groups.values_mut().zip(remains).for_each(|(group, it)| group.remains = it);
+            state.saved_indexes = saved_indexes;
             state.in_place = in_place;
             state.groups.values_mut().zip(stale).for_each(|(group, stale)| group.stale = stale);
         }

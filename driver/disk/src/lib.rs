@@ -53,6 +53,7 @@ mod parity;
 mod placement;
 mod read_pool;
 mod reader;
+mod remains;
 mod replay;
 mod restore;
 mod roster;
@@ -77,7 +78,7 @@ use std::sync::Arc;
 use std::sync::mpsc::channel;
 
 use jetwake::bytes::Bytes;
-use jetwake::command::{Command, PageOperation};
+use jetwake::command::{Command, PageOperation, PinOperation};
 use jetwake::event::{Event, Failure, Opened};
 use jetwake::ids::{GroupId, GroupName};
 
@@ -455,6 +456,7 @@ impl Disk {
             | Command::CutStream { .. }
             | Command::SetAsideIfWritten { .. }
             | Command::SetAsideUnassigned { .. }
+            | Command::Pin { .. }
             | Command::Page { .. } => {
                 self.bypass.admit(command, |it| self.writer.submit_quietly(it)).flatten()
             }
@@ -476,6 +478,7 @@ impl Disk {
             | Command::LoadSnapshot { id, .. }
             | Command::ReadSummaries { id, .. }
             | Command::Page { operation: PageOperation::Load { id }, .. }
+            | Command::Pin { operation: PinOperation::Read { id, .. }, .. }
             | Command::Read { id, .. } => Event::LoadFailed { load: id, failure },
             Command::Store { group, .. } | Command::SyncStore { group, .. } => {
                 Event::StoreFailed { group, failure }

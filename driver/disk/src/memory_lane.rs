@@ -44,6 +44,7 @@ impl MemoryLane {
             | Command::SyncStore { group, .. }
             | Command::Read { group, .. }
             | Command::ReadSummaries { group, .. }
+            | Command::Pin { group, .. }
             | Command::SetAside(group)
             | Command::Reopen(group)
                 if self.0.contains(&group) => {}

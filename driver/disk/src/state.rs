@@ -12,6 +12,7 @@ use jetwake::event::{Damage, Damaged, RecoveryStatus, StoreMark, TermAndVote};
 use serde::{Deserialize, Serialize};
 
 use crate::blocks::{Block, Blocks, Run};
+use crate::remains::Remains;
 use crate::segment::{Extent, Position, Seed};
 
 /// Follows the name of a group that was set aside, and precedes a number. No node can open such a
@@ -36,8 +37,9 @@ pub(crate) struct State {
     pub(crate) to_shred: BTreeSet<u32>,
     /// Segments with bytes that could not be read or replayed. Only an operator deletes them.
     pub(crate) preserved: BTreeSet<u32>,
-    /// The segments to shred in which only unreferenced data and [`Group::stale`] extents may hold
-    /// erased messages, each with a count of its erasures. The index has them after the state.
+    /// The segments whose unreferenced data is to be overwritten, each with a count of the reasons. If one is
+    /// to be shredded, only that data and [`Group::stale`] extents may hold erased messages. Any other has
+    /// messages of a deleted or purged stream. The index has them after the state.
     #[serde(skip)]
     pub(crate) in_place: BTreeMap<u32, u64>,
     /// The checksums of each group's last two saved indexes, because the file may lag. The index has them
@@ -75,6 +77,9 @@ pub(crate) struct Group {
     /// elsewhere too. The index has them after the state.
     #[serde(skip)]
     pub(crate) stale: BTreeSet<Position>,
+    /// The index has it after the state.
+    #[serde(skip)]
+    pub(crate) remains: Remains,
     /// The log's last index when the group was opened.
     #[serde(skip)]
     pub(crate) opened_at: u64,
@@ -241,14 +246,22 @@ impl State {
             Change::Store { cause, mark, .. } => *cause != Cause::Deleted || mark.first > mark.last,
             other => matches!(other, Change::Erase | Change::Rename(_)),
         };
+        let is_compaction = matches!(change, Change::Compact { .. } | Change::Reset { .. });
+        Remains::note(group, &change);
         group.apply(change)?;
+        for segment in Remains::take_purged(group, is_compaction, erase) {
+            if !self.to_shred.contains(&segment) || self.in_place.contains_key(&segment) {
+                let count = self.in_place.entry(segment).or_insert(0);
+                *count = count.wrapping_add(1);
+            }
+        }
         if voids_index {
             self.saved_indexes.remove(&number);
         }
         if group.erased_at.take_if(|index| erase || *index <= group.before).is_some() {
             for segment in std::mem::take(&mut group.copies) {
                 if self.to_shred.insert(segment) {
-                    self.in_place.insert(segment, 0);
+                    self.in_place.entry(segment).or_insert(0);
                 }
                 self.in_place.entry(segment).and_modify(|count| *count = count.wrapping_add(1));
             }

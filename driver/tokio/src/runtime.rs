@@ -555,6 +555,7 @@ impl<S: Storage> Runtime<S> {
                 | Command::SyncStore { .. }
                 | Command::ReadSummaries { .. }
                 | Command::Page { .. }
+                | Command::Pin { .. }
                 | Command::SetAside(_)
                 | Command::StoreGenerations(_)
                 | Command::ListCopies

@@ -32,11 +32,13 @@ pub(in crate::groups) fn review_company(group: &mut Group, context: &mut Context
     let has_former_member = facts.assignment.is_none()
         && !survives
         && facts.disk.others_ever.iter().any(|it| facts.cluster.servers.contains(it));
-    let is_growing = facts.assigned_learners().next().is_some();
+    let learners = match group.member.raft.joining() {
+        _ if !has_only_copy || !context.common.disk.sets_aside => 0,
+        Some(_) => facts.possible_learners().count(),
+        None => facts.assigned_learners().count(),
+    };
     let Group { member, machine: StateMachine::Stream(stream), .. } = group else { return };
-    stream.has_learners = has_only_copy
-        && context.common.disk.sets_aside
-        && (is_growing || member.raft.joining().is_some());
+    stream.learners = learners;
     let may_fetch = has_former_member && stream.holdings().is_some_and(|it| it.catches_up);
     stream.sole = Some(has_only_copy && !may_fetch);
     let is_renumbered =

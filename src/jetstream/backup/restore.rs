@@ -33,8 +33,8 @@ use crate::time::{Duration, Time};
 use crate::wire::control::Transfer;
 use crate::wire::go_json::{self, Framing};
 use crate::wire::{
-    ApiError, BackupEntry, BackupReader, ConsumerConfig, ConsumerState, GoTime, ResponseType,
-    StorageType, StreamInfoResponse, StreamInfoState,
+    ApiError, BackupEntry, BackupReader, ConsumerConfig, ConsumerState, GoTime, KnownId,
+    MessageIds, ResponseType, StorageType, StreamInfoResponse, StreamInfoState,
 };
 
 /// Bytes of unread input above which chunks are not acknowledged.
@@ -71,8 +71,10 @@ pub(super) struct Restore {
     closing: Option<Bytes>,
     /// The consumers whose states are not committed.
     consumers: SortedMap<String, NewConsumer>,
-    /// The messages that are read and not proposed. `None` is the gap after the last one.
-    ready: VecDeque<Option<Message>>,
+    /// The entries that are read and not proposed.
+    ready: VecDeque<Ready>,
+    /// The ids of removed messages, which wait until the messages before them are read.
+    ids: VecDeque<KnownId>,
     /// The sequence and weight of each message that is read and not committed.
     uncommitted: VecDeque<(Sequence, u64)>,
     weight: u64,
@@ -104,6 +106,15 @@ enum Phase {
     Starting(Survey),
     /// The stream is being removed.
     Failed(ApiError),
+}
+
+#[derive(Debug)]
+enum Ready {
+    Message(Message),
+    /// The id of a message that the backup does not have.
+    Id(KnownId),
+    /// The gap after the last message.
+    End,
 }
 
 #[derive(Debug)]
@@ -282,7 +293,7 @@ impl Restore {
         }
         while !self.starved
             && self.removals.is_empty()
-            && self.weight < MAX_UNCOMMITTED
+            && self.weight + self.ready.len() as u64 * OVERHEAD < MAX_UNCOMMITTED
             && self.consumers.len() < MAX_IN_FLIGHT
         {
             match self.reader.next_entry(&limits).map_err(failure)? {
@@ -343,15 +354,32 @@ impl Restore {
                 (self.weight, self.last) = (self.weight + weight, self.last.max(sequence));
                 let (time, [subject, header, payload]) =
                     (Time::from_nanos(u64::try_from(timestamp).unwrap_or(0)), parts);
-                self.ready.push_back(Some(Message { sequence, time, subject, header, payload }));
+                self.release_ids(sequence);
+                let message = Message { sequence, time, subject, header, payload };
+                self.ready.push_back(Ready::Message(message));
+            }
+            BackupEntry::MessageIds(encoded) => {
+                self.release_ids(Sequence::MAX);
+                let ids = MessageIds::decode(&encoded).into_iter().flatten();
+                self.ids.extend(ids.filter(|id| id.sequence <= self.last));
             }
             BackupEntry::Removed(sequences) => self.removals = Removals::new(sequences),
             BackupEntry::Total { messages, last } => {
                 (self.total, self.last) = (Some(messages), self.last.max(last));
             }
-            BackupEntry::End => self.ready.push_back(None),
+            BackupEntry::End => {
+                self.release_ids(Sequence::MAX);
+                self.ready.push_back(Ready::End);
+            }
         }
         Ok(())
+    }
+
+    /// Queues the waiting ids before a sequence.
+    fn release_ids(&mut self, before: Sequence) {
+        while let Some(id) = self.ids.pop_front_if(|id| id.sequence < before) {
+            self.ready.push_back(Ready::Id(id));
+        }
     }
 
     fn due_removals(&mut self, groups: &Groups) -> Vec<Sequence> {
@@ -468,24 +496,25 @@ impl Restore {
         let mut result = Ok(());
         groups.with(self.group, |group, context| {
             let StateMachine::Stream(stream) = &mut group.machine else { return };
-            while let Some(message) = self.ready.front() {
-                result = match (stream.publisher(), message) {
+            let raft = &mut group.member.raft;
+            while let Some(entry) = self.ready.front() {
+                result = match (stream.publisher(), entry) {
                     (None, _) => Err(NotCopied::Busy),
-                    (Some(mut it), Some(message)) => {
-                        it.copy(context, &mut group.member.raft, message)
-                    }
-                    (Some(mut it), None) => it.copy_gap(context, &mut group.member.raft, self.last),
+                    (Some(mut it), Ready::Message(message)) => it.copy(context, raft, message),
+                    (Some(mut it), Ready::Id(id)) => it.copy_id(context, raft, *id),
+                    (Some(mut it), Ready::End) => it.copy_gap(context, raft, self.last),
                 };
                 if result.is_err() {
                     break;
                 }
                 self.ready.pop_front();
+                self.active = context.now;
             }
         });
         match (result, self.ready.front()) {
             (Ok(()), _) => {}
             (Err(NotCopied::Busy), _) => self.propose_at = groups.now + TICK,
-            (Err(NotCopied::Refused(error)), Some(Some(Message { sequence, .. }))) => {
+            (Err(NotCopied::Refused(error)), Some(Ready::Message(Message { sequence, .. }))) => {
                 return Err(failure(format!("message {sequence}: {}", error.description)));
             }
             (Err(NotCopied::Refused(error)), _) => return Err(failure(error.description)),
@@ -529,6 +558,7 @@ impl Transfers {
             rules: Bytes::new(),
             consumers: SortedMap::new(),
             ready: VecDeque::new(),
+            ids: VecDeque::new(),
             uncommitted: VecDeque::new(),
             weight: 0,
             removals: Removals::default(),

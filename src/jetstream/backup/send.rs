@@ -1,5 +1,5 @@
-//! Sends a backup: first collects the states of the consumers, then reads the messages up to the
-//! stream's last sequence at that time, as fast as the client acknowledges the chunks.
+//! Sends a backup: first collects the states of the consumers, then pins the stream's state, and reads its
+//! messages as fast as the client acknowledges the chunks.
 
 use alloc::format;
 use alloc::string::String;
@@ -20,12 +20,12 @@ use crate::cluster::configs::is_reserved;
 use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::groups::group::Group;
-use crate::ids::{GroupId, LoadId, Sequence};
+use crate::ids::{ByteCount, GroupId, LoadId, Sequence};
 use crate::internal::api_json::read_required;
 use crate::internal::outbox::Outbox;
 use crate::internal::sorted::SortedSet;
 use crate::jetstream::link::{Link, identity};
-use crate::stream::{ANCESTORS, Fetched, Reader, Stream, state_for_backup};
+use crate::stream::{ANCESTORS, BackupRead, Pin, Stream, state_for_backup};
 use crate::subject::is_valid_publish;
 use crate::time::{Duration, Time};
 use crate::wire::go_json::{self, Framing};
@@ -40,7 +40,7 @@ const MAX_CHUNK: u64 = 1 << 20;
 /// Maximum bytes of unacknowledged chunks.
 const MAX_WINDOW: u64 = 4 << 20;
 /// Maximum bytes of one read, unless a single message is larger.
-const READ_BYTES: u64 = 512 << 10;
+const READ_BYTES: ByteCount = ByteCount::new(512 << 10);
 /// The time that a client has to subscribe after the response.
 const SUBSCRIBER_WAIT: Duration = Duration::from_secs(2);
 /// The time for which a backup waits for a consumer's leader. Clients time out after five seconds.
@@ -83,6 +83,9 @@ pub(super) struct Backup {
     writer: BackupWriter,
     /// In a work queue, the messages that are acknowledged although they are still stored.
     acked: SortedSet<Sequence>,
+    pin: Pin,
+    /// The number of the pinned messages that it has yet to read.
+    missing: u64,
     /// The range of sequences that is left to read; `None` once the archive is complete.
     unread: Option<(Sequence, Sequence)>,
     reading: Option<LoadId>,
@@ -139,6 +142,9 @@ impl Backup {
         let ControlFlow::Break(end) = self.step(groups, link, work) else {
             return ControlFlow::Continue(());
         };
+        if let Some(pin) = self.pin {
+            groups.with_stream(self.group, |stream, context| stream.release_pin(context, pin));
+        }
         let (status, error) = match end {
             End::Complete => ("204".into(), None),
             End::Timeout(text) => (format!("408 {text}"), Some(text.to_ascii_lowercase())),
@@ -170,12 +176,16 @@ impl Backup {
                 && groups.now.since(self.active) < CLIENT_TIMEOUT;
             return if waits { ControlFlow::Continue(()) } else { failed(why) };
         }
-        if current_stream(groups, self.group).is_none() {
+        let Some(may_pin) = current_stream(groups, self.group).map(Stream::may_pin) else {
             return failed("the stream was deleted, or its replica is unavailable");
-        }
+        };
         if let Some((_, survey)) = &mut self.preparing {
             match survey.ask(groups, link, (&self.id, &self.stream)) {
-                None => self.begin(groups, link)?,
+                None if may_pin => self.begin(groups, link)?,
+                None if groups.now.since(self.active) < STALL_TIMEOUT => {
+                    return ControlFlow::Continue(());
+                }
+                None => return failed("the stream does not finish applying a record"),
                 Some(_) if groups.now.since(self.active) < CONSUMER_WAIT => {
                     return ControlFlow::Continue(());
                 }
@@ -200,7 +210,7 @@ impl Backup {
         }
     }
 
-    /// Fixes the range of messages, and responds to the request.
+    /// Pins the stream, and responds to the request.
     fn begin(&mut self, groups: &mut Groups, link: &mut Link) -> ControlFlow<End> {
         let info = match link.stream_info_for_clients(groups, self.group) {
             Ok(info) => info,
@@ -221,6 +231,10 @@ impl Backup {
             let why = "the stream's configuration exceeds the NATS server's max_payload";
             return ControlFlow::Break(End::Failed(why.into()));
         }
+        groups.with_stream(self.group, |stream, context| {
+            (self.pin, self.missing) = (stream.pin(context), stream.index().messages());
+            self.writer.add_ids(&stream.ids_for_backup(context, &self.acked));
+        });
         if let Some((reply, _)) = self.preparing.take() {
             link.respond(groups, &reply, r#type, response);
         }
@@ -262,30 +276,36 @@ impl Backup {
     fn read(&mut self, groups: &mut Groups, work: &mut Work) {
         let is_due = self.reading.is_none() && self.writer.available() < self.chunk_bytes;
         let Some((first, last)) = self.unread.filter(|_| is_due) else { return };
-        let Some(index) = current_stream(groups, self.group).map(Stream::index) else { return };
-        let stored =
-            core::iter::successors(index.at_or_after(first), |at| index.at_or_after(at.next()));
-        let wanted = stored.take_while(|at| *at <= last).filter(|at| !self.acked.contains(at));
-        let wanted: Vec<_> = wanted.take(groups.config.limits.read_messages.max(1)).collect();
-        if wanted.is_empty() {
-            self.writer.end();
-            self.unread = None;
-            work.due = true;
+        if first <= last {
+            groups.with_stream(self.group, |stream, context| {
+                self.reading =
+                    Some(stream.read_for_backup(context, self.pin, (first, last), READ_BYTES));
+            });
+            work.reads.extend(self.reading.map(|load| (self.group, load)));
             return;
         }
-        self.reading = groups.fetch(self.group, Reader::Backup, &wanted, READ_BYTES);
-        work.reads.extend(self.reading.map(|load| (self.group, load)));
+        work.due = true;
+        if self.missing > 0 {
+            let missing = self.missing;
+            self.failure =
+                Some(format!("the stream lost {missing} of the backup's messages: repeat it"));
+            return;
+        }
+        self.writer.end();
+        self.unread = None;
     }
 
-    fn fetched(&mut self, now: Time, fetched: Fetched) {
+    fn take_read(&mut self, now: Time, read: BackupRead) {
         (self.reading, self.active) = (None, now);
-        self.unread = self.unread.map(|(_, last)| (fetched.through.next(), last));
-        match fetched.messages {
-            Ok(messages) => messages.iter().for_each(|one| {
-                let parts = [&one.subject[..], &one.header, &one.payload];
-                self.writer.message(one.sequence, one.time.as_timestamp(), parts);
-            }),
-            Err(error) => self.failure = Some(error.description.into()),
+        let (messages, next) = match read.result {
+            Ok(result) => result,
+            Err(error) => return self.failure = Some(error.description.into()),
+        };
+        self.unread = self.unread.map(|(_, last)| (next.unwrap_or(last.next()), last));
+        self.missing = self.missing.saturating_sub(messages.len() as u64);
+        for one in messages.iter().filter(|one| !self.acked.contains(&one.sequence)) {
+            let parts = [&one.subject[..], &one.header, &one.payload];
+            self.writer.message(one.sequence, one.time.as_timestamp(), parts);
         }
     }
 }
@@ -325,6 +345,8 @@ impl Transfers {
             preparing: Some((message.reply.clone(), survey)),
             writer: BackupWriter::default(),
             acked: SortedSet::new(),
+            pin: None,
+            missing: 0,
             unread: None,
             reading: None,
             chunk_bytes: chunk as usize,
@@ -356,11 +378,11 @@ impl Transfers {
                 self.work.reads.retain(|(other, _)| *other != id);
                 continue;
             };
-            while let Some(fetched) = stream.take_fetched(|reader| reader == Reader::Backup) {
-                self.work.reads.remove(&(id, fetched.id));
+            while let Some(read) = stream.take_backup_read() {
+                self.work.reads.remove(&(id, read.id));
                 let mut backups = self.backups.values_mut();
-                if let Some(backup) = backups.find(|backup| backup.reading == Some(fetched.id)) {
-                    backup.fetched(groups.now, fetched);
+                if let Some(backup) = backups.find(|backup| backup.reading == Some(read.id)) {
+                    backup.take_read(groups.now, read);
                 }
             }
         }

@@ -221,7 +221,7 @@ impl UnreadTail {
         let Some(anchor) = self.anchor.filter(|_| due) else { return };
         self.step = Step::Missing { retry_at: env.now + env.timers.heartbeat };
         // The unread records may have added a former member again.
-        let to = env.view.membership.others_ever().clone();
+        let to = env.view.membership.record_holders();
         if to.is_empty() {
             return;
         }
@@ -285,7 +285,7 @@ impl UnreadTail {
     pub(super) fn describe(&self, view: &View<'_>) -> String {
         let index = view.log.last().index.next();
         match self.deadline() {
-            _ if view.membership.others_ever().is_empty() => {
+            _ if view.membership.record_holders().is_empty() => {
                 format!("record {index} is corrupt, and the group has no other member")
             }
             Some(_) => format!("requesting the corrupt record {index} from the other members"),

@@ -313,11 +313,6 @@ impl Server {
         self.refuse(context, token, format!("store cannot be read: {why}"), why);
     }
 
-    /// Whether a read is for a catchup.
-    pub(crate) fn reads(&self, load: LoadId) -> bool {
-        self.reads.contains_key(&load)
-    }
-
     /// Ends a catchup before its next message. A jetwake follower learns why, and still gets the earlier ones.
     fn refuse(&mut self, context: &mut Context<'_>, token: Token, why: String, report: &str) {
         match self.serving.get(&token).filter(|it| it.unacked.is_some()) {

@@ -22,6 +22,7 @@ use crate::limits::Limits;
 use crate::raft::Raft;
 use crate::stream::SourcePosition;
 use crate::stream::index::message_size;
+use crate::wire::KnownId;
 use crate::wire::{
     ApiError, DeleteRange, DiscardPolicy, EntryKind, RetentionPolicy, StreamMessageView,
 };
@@ -120,6 +121,30 @@ impl Publisher<'_> {
         }
         let id = header::field(header, header::MESSAGE_ID).map(|id| header.slice_ref(id));
         self.leadership.message_proposed(&flight, id.unwrap_or_default());
+        self.leadership
+            .pending
+            .push_back(Pending { request: None, kind: PendingKind::Message(flight) });
+        Ok(())
+    }
+
+    /// Like [`copy`](Self::copy), for a message of which only the id is left. Ignores one that has expired.
+    pub(crate) fn copy_id(
+        &mut self,
+        context: &Context<'_>,
+        raft: &mut Raft,
+        id: KnownId,
+    ) -> Result<(), NotCopied> {
+        if self.contents.dedupe.end_of(id.timestamp) <= self.contents.window_time(context) {
+            return Ok(());
+        }
+        self.copy_gap(context, raft, id.sequence.previous())?;
+        if id.sequence <= self.copied_through() {
+            return Ok(());
+        }
+        self.checks().check_room_for_id(context)?;
+        let (flight, data) = self.skip_entry(Some(id));
+        submit(context, raft, data.len(), &|buffer| buffer.extend_from_slice(&data))?;
+        self.leadership.message_proposed(&flight, Bytes::new());
         self.leadership
             .pending
             .push_back(Pending { request: None, kind: PendingKind::Message(flight) });

@@ -346,17 +346,22 @@ impl Publisher<'_> {
         if bytes > 0 && self.has_unwanted() { bytes } else { 0 }
     }
 
-    /// The proposal of an entry that takes a message's sequence and stores nothing.
-    fn skip(&self, request: RequestId, message: &Published, time: i64) -> Proposal {
+    /// The entry that takes the next sequence, and stores nothing but an id.
+    pub(super) fn skip_entry(&self, id: Option<KnownId>) -> (Flight, Vec<u8>) {
         let sequence = self.leadership.sequence;
-        let id = header::field(&message.header, header::MESSAGE_ID);
-        let reply = id.map(|id| KnownId { hash: hash(id), sequence, timestamp: time });
-        let reply = reply.map(KnownId::to_skip_reply).unwrap_or_default();
+        let reply = id.map(KnownId::to_skip_reply).unwrap_or_default();
         let mut data = Vec::new();
         let entry = StreamMessageView { reply: &reply, ..StreamMessageView::skip(sequence) };
         entry.encode(&mut data).expect("no field of a skip is too long");
-        let flight =
-            Flight { sequence, subject: 0, bytes: 0, expected: None, adds: false, evicts: 0 };
+        (Flight { sequence, subject: 0, bytes: 0, expected: None, adds: false, evicts: 0 }, data)
+    }
+
+    /// The proposal of such an entry for a message.
+    fn skip(&self, request: RequestId, message: &Published, time: i64) -> Proposal {
+        let sequence = self.leadership.sequence;
+        let id = header::field(&message.header, header::MESSAGE_ID);
+        let known = id.map(|id| KnownId { hash: hash(id), sequence, timestamp: time });
+        let (flight, data) = self.skip_entry(known);
         let proposal = Proposal::json(data.into(), Some(request), PendingKind::Message(flight));
         let traced = Trace::of(&message.header) == Trace::WithStore;
         Proposal { traced, id: Bytes::copy_from_slice(id.unwrap_or_default()), time, ..proposal }

@@ -10,6 +10,10 @@
 //! | Each message, in order | Its subject | Its payload |
 //! | The end | Empty, and all numbers are zero | |
 //!
+//! jetwake adds the ids of removed messages that are still in the duplicate window, in S2 chunks that nats-server
+//! skips. Each has `jetwake-ids`, and then ids as in a snapshot, by ascending sequences. It follows all
+//! messages before its first id, and precedes the end of every later one.
+//!
 //! The reader also takes the tar archive of a nats-server before 2.15.
 //!
 //! Upstream: `server/stream_backup.go` and `server/archive/archive.go`.
@@ -21,3 +25,4 @@ pub(super) mod writer;
 const MAGIC: &[u8] = b"NATSARC1";
 const STATE: &str = "state.json";
 const CONSUMERS: &str = "consumers/";
+const IDS: &[u8] = b"jetwake-ids";

@@ -11,12 +11,12 @@ use serde_json::value::RawValue;
 use thiserror::Error;
 
 use super::tar::{RECORD, TarReader, is_tar};
-use super::{CONSUMERS, MAGIC, STATE};
+use super::{CONSUMERS, IDS, MAGIC, STATE};
 use crate::ids::Sequence;
 use crate::limits::Limits;
 use crate::wire::codec::go_json::{self, Framing};
 use crate::wire::codec::reader::Reader;
-use crate::wire::codec::s2_stream::Decoder;
+use crate::wire::codec::s2_stream::{Decoder, note_in};
 use crate::wire::codec::varint;
 use crate::wire::{ConsumerConfig, ConsumerState, SequenceSet, StreamInfoState, WireError};
 
@@ -36,7 +36,7 @@ const UNKNOWN_FORMAT: &str =
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum BackupEntry {
-    /// The stream's state when the backup began. Messages that were removed since are missing.
+    /// The stream's state when the backup began. A backup of nats-server lacks the messages removed since.
     State(Box<StreamInfoState>),
     /// A consumer, whose configuration always has a name.
     Consumer(Box<ConsumerConfig>, ConsumerState),
@@ -60,6 +60,8 @@ pub enum BackupEntry {
         /// The stream's last sequence.
         last: Sequence,
     },
+    /// The ids of removed messages that were in the duplicate window, in jetwake's own encoding.
+    MessageIds(Bytes),
 }
 
 /// The reason why a backup is refused, and the place of the fault.
@@ -139,15 +141,17 @@ impl BackupReader {
                 return Ok(Some(entry));
             }
             let offset = self.length - self.input.len() as u64;
-            match self.decoder.next(&self.input, &mut decompressed) {
-                Ok(0) => return Ok(None),
-                Ok(length) => self.input.advance(length),
-                Err(error) => {
-                    let why = format!("corrupt {}: {}", error.field, error.fault);
-                    return Err(self.error(offset, why));
-                }
-            }
+            let corrupt = |error: WireError| format!("corrupt {}: {}", error.field, error.fault);
+            let length = self.decoder.next(&self.input, &mut decompressed);
+            let chunk = match length.map_err(|error| self.error(offset, corrupt(error)))? {
+                0 => return Ok(None),
+                length => self.input.split_to(length),
+            };
             self.chunk = offset;
+            let ids = note_in(&chunk, IDS).map_err(|error| self.error(offset, corrupt(error)))?;
+            if let Some(ids) = ids.filter(|_| self.place != Place::End) {
+                return Ok(Some(BackupEntry::MessageIds(Bytes::copy_from_slice(ids))));
+            }
             self.plain.extend_from_slice(&decompressed);
             decompressed.clear();
         }

@@ -1,18 +1,21 @@
 //! Writes a backup in parts.
 
+use alloc::collections::VecDeque;
 use alloc::format;
 
 use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 
-use super::{CONSUMERS, MAGIC, STATE};
+use super::{CONSUMERS, IDS, MAGIC, STATE};
 use crate::ids::Sequence;
 use crate::wire::codec::go_json::{self, Framing};
 use crate::wire::codec::{s2_stream, varint};
 use crate::wire::{ConsumerConfig, ConsumerState, StreamInfoState};
+use crate::wire::{KnownId, MessageIds};
 
 /// Bytes of the archive in one S2 chunk.
 const BLOCK: usize = 256 << 10;
+const IDS_PER_CHUNK: usize = 2048;
 
 /// Writes a backup. Add the consumers, [`begin`](Self::begin), add the messages, and
 /// [`end`](Self::end). The output can be taken at any time.
@@ -22,6 +25,8 @@ pub struct BackupWriter {
     plain: BytesMut,
     output: BytesMut,
     consumers: i64,
+    /// The chunks of ids that are not part of the output yet, each with its first sequence.
+    ids: VecDeque<(Sequence, BytesMut)>,
 }
 
 impl BackupWriter {
@@ -49,10 +54,29 @@ impl BackupWriter {
         s2_stream::put_identifier(&mut self.output);
     }
 
+    /// Adds the ids of messages that the backup lacks, by ascending sequences. Call it before the first message.
+    pub(crate) fn add_ids(&mut self, ids: &[KnownId]) {
+        for ids in ids.chunks(IDS_PER_CHUNK) {
+            let mut note = BytesMut::from(IDS);
+            MessageIds::encode(ids.iter(), &mut note);
+            self.ids.push_back((ids[0].sequence, note));
+        }
+    }
+
     /// Adds a message, given as its subject, header and payload.
     pub fn message(&mut self, sequence: Sequence, timestamp: i64, parts: [&[u8]; 3]) {
+        let start = self.plain.len();
         self.entry(sequence, timestamp, parts);
         // Chunks end within entries, so that a reader notices if one is missing.
+        let is_due = |(first, _): &(Sequence, _)| *first < sequence || sequence == Sequence::ZERO;
+        if self.ids.front().is_some_and(is_due) {
+            for earlier in self.plain.split_to(start + 1).chunks(BLOCK) {
+                s2_stream::put_chunk(earlier, &mut self.output);
+            }
+            while let Some((_, note)) = self.ids.pop_front_if(|chunk| is_due(chunk)) {
+                s2_stream::put_note(&note, &mut self.output);
+            }
+        }
         while self.plain.len() >= BLOCK {
             s2_stream::put_chunk(&self.plain.split_to(BLOCK), &mut self.output);
         }

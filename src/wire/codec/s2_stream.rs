@@ -21,6 +21,8 @@ const COMPRESSED: u8 = 0;
 const UNCOMPRESSED: u8 = 1;
 /// Kinds from this one up to, but excluding, `IDENTIFIER` may be skipped. Lower kinds may not.
 const SKIPPABLE: u8 = 0x80;
+/// The skippable kind of a [note](put_note).
+const NOTE: u8 = 0xca;
 /// The chunk that starts a stream.
 const IDENTIFIER: u8 = 0xff;
 const IDENTIFIERS: [&[u8]; 2] = [b"S2sTwO", b"sNaPpY"];
@@ -192,6 +194,29 @@ pub fn encode_stream(contents: &[u8], out: &mut impl Buffer) {
 pub(crate) fn put_identifier(out: &mut impl Buffer) {
     put_head(IDENTIFIER, IDENTIFIERS[0].len(), out);
     out.put_slice(IDENTIFIERS[0]);
+}
+
+/// Appends a chunk that other readers skip, with a checksum and at most [`CHUNK`] bytes.
+pub(crate) fn put_note(note: &[u8], out: &mut impl Buffer) {
+    put_head(NOTE, CHECKSUM + note.len(), out);
+    out.put_slice(&minlz::crc::crc(note).to_le_bytes());
+    out.put_slice(note);
+}
+
+/// The contents of a whole chunk after `tag`, if it is a [note](put_note) that starts with that.
+///
+/// # Errors
+/// [`WireError`] if the checksum of such a note does not match.
+pub(crate) fn note_in<'a>(chunk: &'a [u8], tag: &[u8]) -> Result<Option<&'a [u8]>, WireError> {
+    let body = chunk.get(HEAD..).filter(|_| chunk[0] == NOTE);
+    match body.and_then(<[u8]>::split_first_chunk) {
+        Some((sum, note))
+            if note.starts_with(tag) && minlz::crc::crc(note).to_le_bytes() != *sum =>
+        {
+            Err(Reader::new(FORMAT, chunk).error("checksum", Fault::Checksum))
+        }
+        found => Ok(found.and_then(|(_, note)| note.strip_prefix(tag))),
+    }
 }
 
 /// Appends a chunk with these contents of at most [`CHUNK`] bytes.

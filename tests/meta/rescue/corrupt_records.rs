@@ -130,3 +130,22 @@ fn a_replica_whose_corrupt_record_is_compacted_elsewhere_completes_a_quorum() {
         has_messages(&mut servers, 11..=14);
     }
 }
+
+#[test]
+fn an_only_member_gets_its_corrupt_record_from_a_learner() {
+    let mut servers = cluster(3, 1, "file");
+    let host = servers.hosts("S")[0];
+    servers.transfer_meta(host);
+    // The learners copy the log, but cannot prove that, and so are not added.
+    servers.loses_catchups = true;
+    servers.js_configure("UPDATE", &json!({ "name": "S", "num_replicas": 3 }));
+    servers.wait(Duration::from_secs(10));
+    servers.stop(host);
+    let name =
+        GroupName::new(servers.assigned(servers.others(host)[0], "S").unwrap().group.name).unwrap();
+    servers.corrupt_record = Some((host, name, Index::new(5)));
+    servers.loses_catchups = false;
+    servers.start(host);
+    servers.wait(Duration::from_secs(30));
+    assert_eq!(publish(&mut servers), 11);
+}

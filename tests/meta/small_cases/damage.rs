@@ -121,19 +121,23 @@ fn a_running_only_member_asks_its_learners_before_it_gives_up_a_message() {
 }
 
 #[test]
-fn a_learner_that_was_silent_does_not_keep_a_message_that_was_given_up() {
-    let (mut servers, host) = with_learners();
-    (0..3).for_each(|at| servers.stop(at));
-    servers.fault = Some(corrupt_first_message);
-    servers.loses_catchups = false;
-    servers.start(host);
-    servers.wait(SECOND * 20);
-    let learners = [1, 2].map(|step| (host + step) % 3);
-    learners.into_iter().for_each(|at| servers.start(at));
-    servers.wait(SECOND * 60);
-    assert!(servers.healths().iter().all(Health::is_healthy), "{:?}", servers.healths());
-    let has_first = |at| servers.messages(at).unwrap().contains_key(&1);
-    assert_eq!(learners.map(has_first), [false; 2]);
+fn a_learner_that_has_not_supplied_a_message_does_not_keep_it_once_it_is_given_up() {
+    for is_silent in [true, false] {
+        let (mut servers, host) = with_learners();
+        let learners = [1, 2].map(|step| (host + step) % 3);
+        servers.stop(host);
+        learners.into_iter().filter(|_| is_silent).for_each(|at| servers.stop(at));
+        servers.fault = Some(corrupt_first_message);
+        servers.syncs_slowly = true;
+        servers.start(host);
+        servers.wait(SECOND * 120);
+        servers.loses_catchups = false;
+        learners.into_iter().filter(|_| is_silent).for_each(|at| servers.start(at));
+        servers.wait(SECOND * 60);
+        assert!(servers.healths().iter().all(Health::is_healthy), "{:?}", servers.healths());
+        let has_first = |at| servers.messages(at).unwrap().contains_key(&1);
+        assert_eq!(learners.map(has_first), [false; 2], "silent: {is_silent}");
+    }
 }
 
 #[test]

@@ -424,15 +424,19 @@ impl Disk {
         range: (Sequence, Sequence),
         most: (usize, ByteCount),
     ) -> Result<(Time, DiskWork), String> {
+        let answer = self.groups.entry(group).or_default().store.current().answer(id, range, most);
+        self.answer_read(now, id, group, answer)
+    }
+
+    /// Like [`answer`](Self::answer), and checks the read's id.
+    pub(crate) fn answer_read(
+        &mut self,
+        now: Time,
+        id: LoadId,
+        group: GroupId,
+        answer: Event,
+    ) -> Result<(Time, DiskWork), String> {
         ascending("load", &mut self.asked.load, id)?;
-        let store = self.groups.entry(group).or_default().store.current();
-        let answer = match store.lost(range.0, range.1) {
-            Some(lost) => Event::MessagesLost { load: id, lost },
-            None => {
-                let (messages, next) = store.read(range.0, range.1, most.0, most.1);
-                Event::Read { load: id, messages, next }
-            }
-        };
         Ok(self.answer(now, group, id, answer))
     }
 

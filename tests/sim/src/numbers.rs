@@ -130,6 +130,7 @@ impl Member {
             | Command::Read { group, .. }
             | Command::ReadSummaries { group, .. }
             | Command::Page { group, .. }
+            | Command::Pin { group, .. }
             | Command::Apply { group, .. }
             | Command::ApplySnapshot { group, .. }
             | Command::ApplySnapshotPart { group, .. }

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use jetwake::command::StoreChange;
-use jetwake::event::{Damage, LostMessages, StoreMark, StoredMessage};
-use jetwake::ids::{ByteCount, Sequence};
+use jetwake::event::{Damage, Event, LostMessages, StoreMark, StoredMessage};
+use jetwake::ids::{ByteCount, LoadId, Sequence};
 use jetwake::internals::memory::Contents;
 use jetwake::memory;
 
@@ -172,6 +172,22 @@ impl Store {
             messages.truncate(lost);
         }
         (messages, next)
+    }
+
+    /// The event that completes a read.
+    pub(crate) fn answer(
+        &self,
+        load: LoadId,
+        (first, last): (Sequence, Sequence),
+        (most, bytes): (usize, ByteCount),
+    ) -> Event {
+        match self.lost(first, last) {
+            Some(lost) => Event::MessagesLost { load, lost },
+            None => {
+                let (messages, next) = self.read(first, last, most, bytes);
+                Event::Read { load, messages, next }
+            }
+        }
     }
 }
 

@@ -14,14 +14,14 @@ use crate::fuzzing::TINY;
 use crate::simulated::{Files, Simulated};
 use crate::{index, segment};
 
-const SIZES: Sizes = Sizes { segment: 64 << 10, block: 4 << 10, ..TINY };
+pub(super) const SIZES: Sizes = Sizes { segment: 64 << 10, block: 4 << 10, ..TINY };
 
-fn start(files: Files) -> Rig {
+pub(super) fn start(files: Files) -> Rig {
     Rig::on(&Simulated::new(files), SIZES).unwrap()
 }
 
 /// Stops and starts the engine, and opens the groups.
-fn restart(rig: Rig, after_earlier_release: bool) -> Rig {
+pub(super) fn restart(rig: Rig, after_earlier_release: bool) -> Rig {
     rig.engine.close().unwrap();
     let mut files = rig.volume.files().clone();
     if after_earlier_release {
@@ -32,7 +32,7 @@ fn restart(rig: Rig, after_earlier_release: bool) -> Rig {
     rig
 }
 
-fn holds(files: &Files, secret: &[u8]) -> bool {
+pub(super) fn holds(files: &Files, secret: &[u8]) -> bool {
     files.contents().any(|(_, bytes)| memchr::memmem::find(bytes, secret).is_some())
 }
 

@@ -91,7 +91,7 @@ impl Total {
 }
 
 impl Engine {
-    /// Asks the node to compact the logs that are long, hold erased messages, or waste space.
+    /// Asks the node to compact the logs that are long, hold erased or purged messages, or waste space.
     pub(super) fn request_compactions(&mut self, footprints: &BTreeMap<u64, Footprint>) {
         let (sizes, full) = (self.sizes, self.room.full);
         let allowance = if full { sizes.block } else { sizes.segment / 4 };
@@ -129,6 +129,7 @@ impl Engine {
                 || waste.blames(footprint.waste(group, sizes), allowance);
             let rests = watch.rested >= if is_stream || is_cheap { 1 } else { LONG_REST };
             if group.erased_at.is_some()
+                || group.remains.awaits_compaction() && self.reclaim.may_follow_purges()
                 || long
                 || fills
                 || wasteful && rests && requests < MAX_REQUESTS

@@ -1,4 +1,4 @@
-//! Overwrites erased messages in segments that stay in use.
+//! Overwrites erased messages, and those of deleted or purged streams, in segments that stay in use.
 //!
 //! The blocks that may hold such a message are moved first. Then the index is written, so that no
 //! start needs the old data, and the reader overwrites all data of the segment that has no extent.
@@ -26,6 +26,8 @@ pub(super) struct Overwriting {
     planned: BTreeMap<u32, Option<u64>>,
     /// Those that wait for the index that is being written.
     indexing: BTreeMap<u32, Option<u64>>,
+    /// Those that wait for a pin or for their turn, each with the ranges that must not change.
+    ready: BTreeMap<u32, (Option<u64>, Vec<Range<u64>>)>,
     /// Those that the reader has.
     running: BTreeMap<u32, (Option<u64>, Outcome)>,
 }
@@ -35,6 +37,7 @@ impl Overwriting {
         self.planned
             .keys()
             .chain(self.indexing.keys())
+            .chain(self.ready.keys())
             .chain(self.running.keys())
             .copied()
             .collect()
@@ -109,6 +112,7 @@ impl Engine {
             let Some(&succeeded) = outcome.get() else { return true };
             if !succeeded {
                 self.state.in_place.remove(segment);
+                self.state.to_shred.insert(*segment);
             } else if erasures.is_some_and(|done| self.state.in_place.get(segment) == Some(&done)) {
                 self.state.in_place.remove(segment);
                 self.state.to_shred.remove(segment);
@@ -135,8 +139,28 @@ impl Engine {
     /// Has the reader overwrite the data to which the new index does not refer.
     pub(super) fn overwrite(&mut self, mut referenced: Referenced) {
         for (segment, erasures) in std::mem::take(&mut self.overwriting.indexing) {
-            let length = self.writer.segments.get(&segment).copied();
-            let Some((length, keep)) = length.zip(referenced.remove(&segment)) else { continue };
+            let keep = referenced.remove(&segment);
+            self.overwriting.ready.extend(keep.map(|keep| (segment, (erasures, keep))));
+        }
+        self.start_overwrites();
+    }
+
+    /// Passes the ready segments to the reader. Those without an erased message go one at a time, so that
+    /// the reader's other jobs wait for one at most.
+    pub(super) fn start_overwrites(&mut self) {
+        if self.overwriting.ready.is_empty() {
+            return;
+        }
+        let (pinned, mut is_idle) = (self.pins.segments(), self.overwriting.running.is_empty());
+        let is_due = |segment: &u32, _: &mut _| {
+            !pinned.contains(segment)
+                && (self.state.to_shred.contains(segment) || std::mem::take(&mut is_idle))
+        };
+        for (segment, (erasures, keep)) in self.overwriting.ready.extract_if(.., is_due) {
+            let Some(&length) = self.writer.segments.get(&segment) else { continue };
+            if self.state.preserved.contains(&segment) {
+                continue;
+            }
             let outcome = Outcome::default();
             self.overwriting.running.insert(segment, (erasures, outcome.clone()));
             self.reader.forget(segment);

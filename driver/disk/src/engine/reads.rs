@@ -31,6 +31,7 @@ impl Engine {
 
     /// Opens a group, and describes its contents.
     pub(crate) fn open_group(&mut self, id: GroupId, name: &GroupName, assigned: bool) -> Opened {
+        self.unpin(id);
         let number = self.create(name.as_str(), assigned);
         if self.state.groups[&number].parts.is_some() {
             let _ = self.apply(number, Change::DropParts);

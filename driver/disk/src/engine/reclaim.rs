@@ -16,12 +16,19 @@ use crate::reader::{BlockSource, Job, Wanted};
 use crate::segment::Extent;
 use crate::state::{Change, Group};
 
+/// The ticks between two rounds in which the data of deleted and purged streams is overwritten.
+const TICKS_PER_ROUND: u64 = 32;
+/// The items that lengthen that pause by one tick, because each round writes the index.
+const ITEMS_PER_TICK: u64 = 25_000;
+
 #[derive(Default)]
 pub(super) struct Reclaim {
     /// Whether a survey may find something new.
     due: bool,
     /// The ticks until the next survey may run.
     pause: u64,
+    /// The ticks until the next round for deleted and purged streams.
+    purge_pause: u64,
     survey: Option<Chore<Plan>>,
     selection: Selection,
     /// The unused segments that wait for an index.
@@ -41,6 +48,10 @@ pub(super) struct Reclaim {
 impl Reclaim {
     pub(super) const fn changed(&mut self) {
         self.due = true;
+    }
+
+    pub(super) const fn may_follow_purges(&self) -> bool {
+        self.purge_pause == 0
     }
 }
 
@@ -76,6 +87,8 @@ impl Engine {
     pub(super) fn look_for_garbage(&mut self) {
         let reclaim = &mut self.reclaim;
         reclaim.pause = reclaim.pause.saturating_sub(1);
+        reclaim.due |= reclaim.purge_pause == 1;
+        reclaim.purge_pause = reclaim.purge_pause.saturating_sub(1);
         if !reclaim.due || reclaim.pause > 0 || reclaim.survey.is_some() {
             return;
         }
@@ -90,6 +103,8 @@ impl Engine {
             is_full: self.room.full,
             room: self.volume.space().map_or(u64::MAX, |it| it.available.midpoint(reserve)),
             overwriting: self.overwriting.segments(),
+            pinned: self.pins.segments(),
+            follows_purges: reclaim.may_follow_purges(),
         };
         let selection = reclaim.queue.is_empty().then(|| reclaim.selection.clone());
         reclaim.due = selection.is_none();
@@ -108,7 +123,11 @@ impl Engine {
         self.indexed.items = self.indexed.items.max(items);
         self.indexed.is_wanted |=
             items < self.indexed.items / 2 && self.indexed.length > self.sizes.segment / 4;
+        self.request_compactions(&footprints);
         if let Some(Moves { selection, queue, overwrite, is_partial }) = moves {
+            if overwrite.iter().any(|(segment, _)| !self.state.to_shred.contains(segment)) {
+                self.reclaim.purge_pause = TICKS_PER_ROUND + items / ITEMS_PER_TICK;
+            }
             if selection.emptying.contains(&self.writer.written().segment) {
                 self.writer.end_segment();
             }
@@ -119,7 +138,6 @@ impl Engine {
         }
         self.reclaim.unused = unused;
         self.delete_unused();
-        self.request_compactions(&footprints);
     }
 
     /// Deletes the unused segments that no start would replay, and asks for an index if the others are
@@ -132,7 +150,9 @@ impl Engine {
         self.indexed.is_wanted |= replayed().map(|it| segments[it]).sum::<u64>()
             > self.indexed.length
             || replayed().any(|segment| state.to_shred.contains(segment));
-        let deleted = Vec::from_iter(unused.range(..self.indexed.position.segment).copied());
+        let pinned = self.pins.segments();
+        let deleted = unused.range(..self.indexed.position.segment).copied();
+        let deleted = Vec::from_iter(deleted.filter(|segment| !pinned.contains(segment)));
         if deleted.is_empty() {
             return;
         }
@@ -147,7 +167,10 @@ impl Engine {
             (self.out.jobs)(Job::Delete { segment, shred });
         }
         let exists = |segment: &u32| self.writer.segments.contains_key(segment);
-        self.state.groups.values_mut().for_each(|group| group.copies.retain(exists));
+        for group in self.state.groups.values_mut() {
+            group.copies.retain(exists);
+            group.remains.segments.retain(exists);
+        }
         self.state.in_place.retain(|segment, _| exists(segment));
         self.reclaim.selection.merged.retain(exists);
     }

@@ -9,6 +9,7 @@ use jetwake::ids::GroupName;
 use jetwake::memory::MemoryDisk;
 
 use super::compression::Compression;
+use super::pins::Pins;
 use super::space::{RESERVE, Room};
 use super::{Engine, Indexed, Outputs, Overwriting, Protector, Reclaim, Sizes, Verifier, Waiting};
 use crate::failure::into_error;
@@ -124,7 +125,7 @@ impl Engine {
         let segments: BTreeMap<u32, u64> =
             segments.into_iter().filter(|(segment, _)| *segment <= end.segment).collect();
         state.to_shred.retain(|segment| segments.contains_key(segment));
-        state.in_place.retain(|segment, _| state.to_shred.contains(segment));
+        state.in_place.retain(|segment, _| segments.contains_key(segment));
         state.preserved.retain(|segment| segments.contains_key(segment));
         let owners = files.keys().filter_map(|name| pages::owner(name));
         for number in owners.filter(|it| !state.saved_indexes.contains_key(it)) {
@@ -164,6 +165,7 @@ impl Engine {
             indexed,
             room,
             overwriting: Overwriting::default(),
+            pins: Pins::default(),
             reclaim: Reclaim::default(),
             verifier: Verifier::default(),
             protector: Protector::default(),

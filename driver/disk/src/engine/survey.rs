@@ -77,6 +77,10 @@ pub(super) struct Survey {
     pub(super) room: u64,
     /// The segments that are being overwritten.
     pub(super) overwriting: BTreeSet<u32>,
+    /// The segments that must stay as they are, so that moving their data frees nothing.
+    pub(super) pinned: BTreeSet<u32>,
+    /// Whether it also selects the segments with data of deleted or purged streams.
+    pub(super) follows_purges: bool,
 }
 
 /// The result of a survey.
@@ -264,6 +268,7 @@ impl Survey {
             let Use { bytes, neighbours, .. } = used.get(&segment).copied().unwrap_or_default();
             live += bytes.min(length);
             if selection.unreadable.contains(&segment)
+                || self.pinned.contains(&segment)
                 || segment < newest && !used.contains_key(&segment)
             {
                 continue;
@@ -314,12 +319,18 @@ impl Survey {
     fn select_erased(&self, used: &Used, mut room: u64, moves: &mut Moves) {
         let selection = &mut moves.selection;
         let (cleared, mut ready) = (std::mem::take(&mut selection.clearing), Vec::new());
+        let mut purged = Vec::new();
         for (&segment, &erasures) in &self.state.in_place {
             if !self.segments.contains_key(&segment)
                 || selection.emptying.contains(&segment)
                 || self.state.preserved.contains(&segment)
                 || self.overwriting.contains(&segment)
             {
+                continue;
+            }
+            if !self.state.to_shred.contains(&segment) {
+                // An unused one is deleted after the index that this causes, and so is not overwritten.
+                purged.extend(self.follows_purges.then_some((segment, Some(erasures))));
                 continue;
             }
             let stale = used.get(&segment).and_then(|used| used.stale);
@@ -341,6 +352,10 @@ impl Survey {
         if selection.clearing.is_empty() || !cleared.is_empty() {
             ready.truncate(MAX_SELECTED);
             moves.overwrite = ready;
+        }
+        if self.overwriting.len() < MAX_SELECTED {
+            let unpinned = purged.into_iter().filter(|it| !self.pinned.contains(&it.0));
+            moves.overwrite.extend(unpinned.take(MAX_SELECTED));
         }
     }
 

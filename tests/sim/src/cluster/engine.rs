@@ -155,6 +155,7 @@ impl Cluster {
             | Command::Load { group, .. }
             | Command::LoadSnapshot { group, .. }
             | Command::Read { group, .. }
+            | Command::Pin { group, .. }
             | Command::ReadSummaries { group, .. }
                 if is_in_memory(group) =>
             {
@@ -170,6 +171,7 @@ impl Cluster {
             | Command::LoadSnapshot { .. }
             | Command::Read { .. }
             | Command::Page { .. }
+            | Command::Pin { .. }
             | Command::ReadSummaries { .. } => {
                 (Step::Report, disk.takes(|conditions| &conditions.load))
             }

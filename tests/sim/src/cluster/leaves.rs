@@ -14,6 +14,7 @@ use super::quota::Quota;
 use super::{Cluster, Due};
 use crate::dice::Dice;
 use crate::faults::Fault;
+use crate::jetstream::backups::Backups;
 use crate::jetstream::clients::Clients;
 use crate::jetstream::plan::Plan;
 use crate::jetstream::rights;
@@ -89,6 +90,10 @@ impl Cluster {
         {
             clients.watcher = Some(Watcher::new(own_dice, &mut server));
         }
+        let mut own_dice = Dice::new(dice.clone().bits().rotate_left(29));
+        if own_dice.chance(300_000) {
+            clients.backups = Some(Backups::new(own_dice, &mut server));
+        }
         let promises = Promises::default();
         let quota = Quota::draw(Dice::new(!dice.clone().bits())).filter(|_| is_routed);
         let jetstream = Box::new(JetStream {
@@ -111,6 +116,10 @@ impl Cluster {
     /// Schedules what the server and the clients have sent.
     fn flush_jetstream(&mut self) {
         self.flush_routers();
+        let backups = self.jetstream.as_mut().and_then(|it| it.clients.backups.as_mut());
+        for backup in backups.map(|it| std::mem::take(&mut it.complete)).unwrap_or_default() {
+            self.check_backup(&backup);
+        }
         let Some(JetStream { server, clients, .. }) = self.jetstream.as_deref_mut() else { return };
         clients.reached.drain(..).for_each(|state| self.coverage.count(state));
         let frames = server.sent.drain(..).map(|(at, on, frame)| (at, Step::Arrival(on, frame)));

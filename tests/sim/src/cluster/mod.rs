@@ -7,6 +7,7 @@
 mod addresses;
 pub(crate) mod application;
 mod assigned;
+mod backups;
 mod bounded;
 mod checkpoint;
 mod clients;
@@ -117,6 +118,7 @@ pub struct Cluster {
     permits: permits::Permits,
     operator: rescue::Operator,
     restores: restores::Restores,
+    pins: backups::Pins,
     servers: servers::Servers,
     /// The machines whose disks hang, each with the steps that wait for it.
     hung: BTreeMap<Machine, Vec<Due>>,
@@ -288,6 +290,7 @@ impl Cluster {
             permits: BTreeMap::new(),
             operator: rescue::Operator::default(),
             restores: restores::Restores::default(),
+            pins: backups::Pins::default(),
             servers: servers::Servers::default(),
             hung: BTreeMap::new(),
             failed_disks: BTreeSet::new(),

@@ -102,6 +102,9 @@ impl Cluster {
                 }
                 self.perform_page(machine, command);
             }
+            Command::Pin { group, pin, operation } => {
+                self.perform_pin(machine, group, pin, operation)
+            }
             Command::Answer { id, answer } => self.answer(machine, id, answer),
             Command::Relayed { id, result } => self.relayed(machine, id, result),
             Command::Outcome { id, outcome, .. } => self.outcome(machine, id, outcome),
@@ -193,7 +196,7 @@ impl Cluster {
         done.map_err(|what| self.violate(CONTRACT, format!("{machine} {what}"))).ok()
     }
 
-    fn try_disk(
+    pub(super) fn try_disk(
         &mut self,
         machine: Machine,
         group: GroupId,

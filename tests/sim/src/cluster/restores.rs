@@ -331,6 +331,8 @@ impl Cluster {
         }
         let mut open = self.machines();
         open.retain(|at| self.status(*at, group).is_some() && self.disks[at.0].has_records(group));
+        // Once the fork has ended, a replica that knows of its removal may stay as it is.
+        open.retain(|at| self.restores.forked.contains(&group) || self.names_itself(*at, group));
         let incarnations: BTreeSet<_> =
             open.iter().map(|at| self.incarnation(*at, group)).collect();
         incarnations.len() <= 1 && !open.iter().any(|at| self.is_marked_forked(*at, group))

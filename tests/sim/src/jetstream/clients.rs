@@ -11,6 +11,7 @@ use jetwake::event::ClientMessage;
 use jetwake::time::{Duration, Time};
 use serde_json::{Value, json};
 
+use super::backups::{self, Backups};
 use super::fast_batches::{self, FastBatches};
 use super::plan::{BUCKET, BUFFER, JOBS, ORDERS, Plan, TIMED, feed};
 use super::server::{Server, Subscription};
@@ -104,6 +105,7 @@ pub(crate) struct Clients {
     pub(crate) batches: FastBatches,
     /// It shares the connection of client 0.
     pub(crate) watcher: Option<Watcher>,
+    pub(crate) backups: Option<Backups>,
     /// The messages to publish, each after a delay. The cluster takes them.
     pub(crate) outbox: Vec<(Duration, ClientMessage)>,
     /// The states that were reached. The cluster takes them.
@@ -155,6 +157,7 @@ impl Clients {
             keys: KeyHistory::default(),
             batches: FastBatches::default(),
             watcher: None,
+            backups: None,
             outbox: Vec::new(),
             reached: Vec::new(),
             plan,
@@ -246,6 +249,8 @@ impl Clients {
             self.outbox
                 .extend(watcher.act(now).into_iter().map(|request| (Duration::ZERO, request)));
         }
+        let backup = self.backups.as_mut().and_then(|backups| backups.act(now));
+        self.outbox.extend(backup.map(|request| (Duration::ZERO, request)));
         self.repeat_publishes(now);
         self.write();
         self.get(self.numbered as usize % KEYS);
@@ -436,6 +441,10 @@ impl Clients {
             None if message.subject.starts_with(b"$JS.EVENT.") => self.reached.push("dead letters"),
             None if message.subject.starts_with(CONFIRMATIONS.as_bytes()) => {
                 self.reached.push("acks confirmed");
+            }
+            None if backups::is_chunk(message) => {
+                let ack = self.backups.as_mut().and_then(|backups| backups.receive(now, message));
+                self.outbox.extend(ack.map(|ack| (Duration::ZERO, ack)));
             }
             None if is_watchers(message) => {
                 let watcher = self.watcher.as_mut();

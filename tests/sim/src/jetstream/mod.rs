@@ -3,6 +3,7 @@
 //! `server` routes the messages, `plan` draws the streams and consumers, and `clients` creates and
 //! uses them through the JetStream API. With [`attempt_routed_on`], `routers` takes the server's place.
 
+pub(crate) mod backups;
 pub(crate) mod clients;
 mod edge;
 pub(crate) mod fast_batches;
@@ -58,6 +59,8 @@ pub const STATES: &[&str] = &[
     "mirrors cut",
     "readers that went back",
     "pulls ended by a leader change",
+    "backups checked",
+    "backups that outlasted a removal",
     "schedules fired",
     "snapshots installed",
     "starts with a memory budget",

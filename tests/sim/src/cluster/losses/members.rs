@@ -204,7 +204,7 @@ impl Cluster {
             .is_some_and(|it| it.iter().eq([machine]))
     }
 
-    pub(super) fn names_itself(&self, machine: Machine, group: GroupId) -> bool {
+    pub(in crate::cluster) fn names_itself(&self, machine: Machine, group: GroupId) -> bool {
         self.log_end(machine, group).is_some_and(|end| end.voters.contains(machine))
             && !self.disks[machine.0].is_corrupt(group)
     }
