@@ -94,6 +94,8 @@ parts! {
     Catchups: Traffic = "catchups",
     /// The messages that consumers have read and not sent.
     Reads: Traffic = "reads",
+    /// The messages that mirrors and sources have received and not proposed.
+    Copies: Traffic = "copies",
     /// Open atomic batches.
     Batches: Traffic = "batches",
     /// The clients' requests that wait for JetStream, or for its response.

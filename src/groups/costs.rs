@@ -26,7 +26,7 @@ pub(super) const MIN_RECORDS: u64 = 256;
 const PROMISE: u64 = 64 << 10;
 
 /// The parts in which a group can hold memory.
-const PARTS: [Part; 12] = [
+const PARTS: [Part; 13] = [
     Part::Streams,
     Part::Consumers,
     Part::Messages,
@@ -37,6 +37,7 @@ const PARTS: [Part; 12] = [
     Part::PendingAcks,
     Part::Logs,
     Part::Reads,
+    Part::Copies,
     Part::Batches,
     Part::Indexes,
 ];
@@ -96,6 +97,7 @@ impl Cost {
                 parts[Part::Streams] = STREAM + leader;
                 // Most of a large snapshot is ids.
                 parts[Part::Ids] = snapshot;
+                parts[Part::Copies] = stream.origins.queued_bytes;
                 crate::stream::costs::add(stream, &mut parts);
                 cost.promised =
                     crate::stream::costs::reservation(stream.config()).div_ceil(PROMISE) as u32;

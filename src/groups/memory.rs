@@ -229,6 +229,8 @@ impl Memory {
         };
         // What consumers read moves on to the output, and then cannot be slowed any more.
         allowed.reads = share(Part::Reads, 0).map(|reads| Share { max: reads.max / 4, ..reads });
+        // The origins go on sending for a while.
+        allowed.copies = share(Part::Copies, 0).map(|it| Share { max: it.max / 2, ..it });
         allowed.batches = share(Part::Batches, MIN_SHARE);
         allowed.messages = share(Part::Messages, 0);
         if let (Some(announced), Some(out)) = (&mut self.announced, listener) {

@@ -80,6 +80,19 @@ impl Groups {
         Some(result)
     }
 
+    /// Counts the bytes that the links of a stream have queued.
+    pub(crate) fn count_queued_copies(&mut self, id: GroupId, bytes: u64) {
+        let Some(group) = self.slots.get_mut(id) else { return };
+        if group
+            .stream_mut()
+            .is_some_and(|it| core::mem::replace(&mut it.origins.queued_bytes, bytes) != bytes)
+        {
+            let change = self.memory.update(group, &self.common.allowed, &self.config.limits);
+            self.tidying.note(self.now, id, change);
+            review_memory!(self);
+        }
+    }
+
     /// Runs a step on the group that issued this load.
     pub(super) fn with_load(
         &mut self,

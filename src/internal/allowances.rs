@@ -31,6 +31,8 @@ pub(crate) struct Allowances {
     pub(crate) small_read: Option<u64>,
     /// The messages that consumers have read and not sent; `None` without a budget.
     pub(crate) reads: Option<Share>,
+    /// The queues of mirrors and sources; likewise.
+    pub(crate) copies: Option<Share>,
     /// The messages of the streams in memory; `None` without a budget.
     pub(crate) messages: Option<Share>,
     /// The open atomic batches; `None` without a budget.

@@ -306,7 +306,11 @@ impl MemoryUse {
         let (memory, parts) = (&node.pool.home.groups.memory, held.parts);
         let ledger = memory.ledger_with(&held);
         let of_logs = parts[Part::Logs] - held.records - held.changes;
-        let buffers = held.changes + parts[Part::Batches] + parts[Part::Reads] + backlog;
+        let buffers = held.changes
+            + parts[Part::Batches]
+            + parts[Part::Reads]
+            + parts[Part::Copies]
+            + backlog;
         Self {
             budget: ledger.budget().map(ByteCount::new),
             streams: ByteCount::new(parts[Part::Messages]),

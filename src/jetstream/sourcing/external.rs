@@ -45,9 +45,6 @@ const MAX_HEARTBEAT: Duration = Duration::from_mins(1);
 const RETRY: Duration = Duration::from_secs(1);
 /// The pause while a mirror reads a page of its index.
 const AWAIT_PAGE: Duration = Duration::from_millis(50);
-/// The queued bytes at which the link abandons its consumer. Flow control stops an origin earlier,
-/// unless the messages are very small.
-pub(super) const MAX_QUEUED: u64 = 64 << 20;
 pub(super) const FLOW_CONTROL: &[u8] = b"$JS.FC.";
 
 /// The state of a link's consumer.
@@ -430,7 +427,7 @@ impl External {
         let goes_on = match &mut self.state {
             State::Idle => false,
             State::Receiving { .. } if !restarts => {
-                self.receive(link, now, message) && link.queued_bytes() < MAX_QUEUED
+                self.receive(link, now, message) && link.queued_bytes() < link.max_queued()
             }
             // A repeated request resets the consumer twice.
             State::Creating { deliver, .. } | State::Receiving { deliver, .. } => {

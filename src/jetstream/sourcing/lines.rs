@@ -8,7 +8,8 @@ use alloc::sync::Arc;
 
 use bytes::Bytes;
 
-use super::external::{FLOW_CONTROL, MAX_QUEUED, SILENCE};
+use super::external::{FLOW_CONTROL, SILENCE};
+use super::link::MAX_QUEUED;
 use crate::command::{Command, Destination};
 use crate::event::ClientMessage;
 use crate::ids::PeerId;

@@ -11,6 +11,7 @@ use crate::canary::inject_bug;
 use crate::command::Message;
 use crate::event::ClientMessage;
 use crate::ids::Sequence;
+use crate::internal::allowances::Share;
 use crate::internal::context::Context;
 use crate::internal::trail::{Landmark, Trail};
 use crate::limits::Limits;
@@ -31,6 +32,12 @@ const AFTER_BUSY: Duration = Duration::from_millis(2);
 const AFTER_REFUSAL: Duration = Duration::from_millis(100);
 /// The bytes that a queued item counts in addition to its message.
 const OVERHEAD: u64 = 128;
+
+/// The queued bytes at which a link abandons its consumer. Flow control stops an origin earlier,
+/// unless the messages are very small.
+pub(super) const MAX_QUEUED: u64 = 64 << 20;
+/// The bytes that a link may queue under any memory budget.
+const MIN_QUEUED: u64 = 64 << 10;
 
 /// A step in copying an origin.
 #[derive(Debug)]
@@ -85,6 +92,8 @@ pub(super) struct Link {
     barrier: u64,
     queued_messages: u64,
     queued_bytes: u64,
+    /// The queued bytes from which it takes no more messages.
+    max_queued: u64,
     proposed: VecDeque<Run>,
     /// The response to the last flow control request, until the stream has stored this sequence.
     confirmation: Option<(Sequence, ClientMessage)>,
@@ -198,6 +207,19 @@ impl Link {
 
     pub(super) const fn queued_bytes(&self) -> u64 {
         self.queued_bytes
+    }
+
+    pub(super) const fn max_queued(&self) -> u64 {
+        self.max_queued
+    }
+
+    /// Follows the memory for all queues, which about this many links share. A queue that does not drain must leave
+    /// most of it to the others.
+    pub(super) fn limit_queue(&mut self, memory: Option<Share>, links: usize) {
+        self.max_queued = match memory.filter(|it| it.left() == 0 || self.refusal.is_some()) {
+            Some(memory) => (memory.max / 4 / links.max(1) as u64).clamp(MIN_QUEUED, MAX_QUEUED),
+            None => MAX_QUEUED,
+        };
     }
 
     /// Whether the link needs more messages.

@@ -164,6 +164,16 @@ impl Copier {
         self.links = config.origins_with_consumers().map(start).collect();
     }
 
+    /// Counts the queues in the ledger, and limits them. The node leads `streams` streams with origins.
+    fn limit_queues(&mut self, groups: &mut Groups, id: GroupId, streams: usize) {
+        groups
+            .count_queued_copies(id, self.links.iter().map(|(link, _)| link.queued_bytes()).sum());
+        let links = streams * self.links.len();
+        for (link, _) in &mut self.links {
+            link.limit_queue(groups.common.allowed.copies, links);
+        }
+    }
+
     /// The link that waits for messages on this subject.
     fn subscriber(&mut self, subject: &Bytes) -> Option<(&mut Link, &mut External)> {
         self.links.iter_mut().find_map(|(link, transport)| match transport {
@@ -391,6 +401,7 @@ impl Sourcing {
             if leadership.is_some_and(|it| it.has_room_for_copies(&groups.config.limits)) {
                 propose_copies(groups, id, &mut copier);
             }
+            copier.limit_queues(groups, id, self.copiers.len() + 1);
             self.request_copies(groups, clients, id, &key, &mut copier);
             self.report_progress(groups, id, &mut copier);
         }
@@ -407,6 +418,7 @@ impl Sourcing {
 
     fn stop_copier(&mut self, groups: &mut Groups, id: GroupId) {
         groups.out.set_client_subscriptions(Route::Source(id), Vec::new());
+        groups.count_queued_copies(id, 0);
         if let Some(stream) = groups.stream_mut(id) {
             (stream.origins.progress, stream.origins.caught_up) = (Vec::new(), false);
         }

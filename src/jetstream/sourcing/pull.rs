@@ -194,7 +194,10 @@ impl Sourcing {
             holder: (own.name.clone(), link.key.clone()),
             committed: link.committed,
             newest,
-            max_bytes: (BATCHES / links.max(1) as u64).min(pull.tempo.batch_bytes).max(MIN_BATCH),
+            max_bytes: (BATCHES / links.max(1) as u64)
+                .min(pull.tempo.batch_bytes)
+                .min(link.max_queued())
+                .max(MIN_BATCH),
         };
         if reports {
             // A request for no messages reports the position to all servers of the origin.

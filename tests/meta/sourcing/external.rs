@@ -159,3 +159,35 @@ fn a_source_reports_bad_responses_and_starts_over_with_a_new_origin() {
     origin.deliver(1, 1);
     assert_eq!(listing(&mut origin.servers, "S"), "1:o.5 2:o.1");
 }
+
+#[test]
+fn a_link_of_a_full_stream_queues_little_within_a_budget_and_then_goes_on() {
+    const MESSAGES: u64 = 400;
+    let mut origin = Origin::new("sources");
+    for server in &mut origin.servers.servers {
+        server.setup.memory_budget = Some(jetwake::ids::ByteCount::new(32 << 20));
+    }
+    origin.servers.restart_as_they_are();
+    let sources = json!([{ "name": "O", "external": { "api": "$JS.hub.API" } }]);
+    let mut config =
+        json!({ "name": "S", "sources": sources, "num_replicas": 3, "discard": "new" });
+    config["max_msgs"] = 1.into();
+    origin.servers.await_stream_leader("S");
+    origin.servers.js_configure("UPDATE", &config);
+    let body = "x".repeat(100_000);
+    let deliver = |origin: &mut Origin, consumer, stream| {
+        let reply = format!("$JS.ACK.O.a@b.1.{stream}.{consumer}.1767225600000000000.7@o.{stream}");
+        origin.servers.client_send(&origin.deliver, &reply, "", &body) == 1
+    };
+    origin.accept("A");
+    let taken = (1..=MESSAGES).take_while(|at| deliver(&mut origin, *at, *at)).count() as u64;
+    assert!(taken < 20, "it has queued {taken} messages");
+
+    config["max_msgs"] = (-1).into();
+    origin.servers.js_configure("UPDATE", &config);
+    origin.servers.wait(Duration::from_secs(2));
+    assert_eq!(info(&mut origin.servers, "S")["state"]["messages"], taken);
+    origin.accept("A");
+    assert!((1..=MESSAGES).all(|at| deliver(&mut origin, at, taken - 1 + at)));
+    assert_eq!(info(&mut origin.servers, "S")["state"]["messages"], taken - 1 + MESSAGES);
+}

@@ -6,7 +6,6 @@ use jetwake::command::{Command, PinOperation, StoreChange};
 use jetwake::event::Event;
 use jetwake::ids::{ByteCount, LoadId, Sequence};
 
-use super::cut_power;
 use super::erasure::{SIZES, holds};
 use super::purges::{go_on, settled, shared_segments};
 use super::rig::Step;
@@ -43,7 +42,7 @@ fn a_pin_outlasts_a_removal_an_erasure_or_a_purge_and_then_frees_the_data() {
         assert!(found == expected, "{change:?}");
         rig.step(&pin(PinOperation::Release));
         (0..2).for_each(|_| drop(rig.settle()));
-        let files = cut_power(&rig);
+        let files = rig.volume.files().clone();
         assert!(stream == 0 || files.used() < 4 * SIZES.segment, "{change:?}: {}", files.used());
         if !matches!(change, StoreChange::Remove(_)) {
             let mut long = expected.values().filter(|message| message.len() > 16);

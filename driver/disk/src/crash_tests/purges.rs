@@ -75,7 +75,7 @@ fn a_deletion_or_a_purge_also_overwrites_the_messages_that_were_removed_earlier(
             go_on(&mut rig, &mut workload, |it| it.erase(0));
         }
         (0..2).for_each(|_| drop(rig.settle()));
-        assert_eq!(holders(&cut_power(&rig), &secrets), [""; 0], "{is_purge}, {restarts}");
+        assert_eq!(holders(&rig.volume.files(), &secrets), [""; 0], "{is_purge}, {restarts}");
         assert!(start(cut_power(&rig)).contents() == workload.result());
     }
 }
