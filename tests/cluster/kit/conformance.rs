@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use jetwake::command::{Command, LogChange, PageOperation, Place, SnapshotFile, StoreChange};
+use jetwake::command::{
+    Command, LogChange, PageOperation, PinOperation, Place, SnapshotFile, StoreChange,
+};
 use jetwake::event::{Event, Opened, RecoveryStatus, StoreMark, TermAndVote};
 use jetwake::ids::{GroupId, GroupName, Index, LoadId, Sequence, StoreId, WriteId};
 use jetwake::memory::MemoryDisk;
@@ -32,6 +34,7 @@ enum Defect {
     IgnoresErasures,
     SummarizesNothing,
     SharesPages,
+    PinsNothing,
     InventsIndex,
     IgnoresSetAside,
     KeepsUnassigned,
@@ -136,6 +139,11 @@ impl DiskUnderTest for Wrong {
                     next: None,
                 });
             }
+            (Defect::PinsNothing, &mut Command::Pin { group, operation, .. }) => {
+                if let PinOperation::Read { id, first, last, messages, bytes } = operation {
+                    command = Command::Read { id, group, first, last, messages, bytes };
+                }
+            }
             (Defect::SharesPages, Command::Page { group, .. }) => *group = GROUP,
             (Defect::InventsIndex, Command::Page { operation: PageOperation::Load { id }, .. }) => {
                 return self.events.push_back(Event::IndexLoaded {
@@ -211,6 +219,7 @@ fn each_wrong_disk_breaks_its_rule() {
         (Defect::DropsTruncations, Rule::NoFalseFailures),
         (Defect::IgnoresErasures, Rule::ReadsSeeEarlierWrites),
         (Defect::SummarizesNothing, Rule::SummariesMatchMessages),
+        (Defect::PinsNothing, Rule::ReadsSeeEarlierWrites),
         (Defect::SharesPages, Rule::PagesComeBack),
         (Defect::InventsIndex, Rule::SavedIndexesAreCurrent),
         (Defect::IgnoresSetAside, Rule::GroupsAreSetAside),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use jetwake::Setup;
-use jetwake::command::{Command, LogChange, SnapshotFile, StoreChange};
+use jetwake::command::{Command, LogChange, PinOperation, SnapshotFile, StoreChange};
 use jetwake::event::Event;
 use jetwake::ids::{ByteCount, GroupId, GroupName, Index, LoadId, Sequence, StoreId, WriteId};
 use jetwake::memory::{Log, Store};
@@ -156,6 +156,7 @@ impl Run<'_> {
         let has_pages = setup.disk.pages;
         let has_generations = setup.disk.generations;
         match self.dice.below(20) {
+            0..2 if setup.disk.pins => self.read_pinned(at, group),
             0..7 if setup.disk.summaries => self.read(at, group, true),
             7..9 if has_pages => self.check_pages(group)?,
             9..12 if has_pages && at < CONFIGURED => self.check_saved_index(at, group)?,
@@ -339,6 +340,22 @@ impl Run<'_> {
             allows_summaries,
         };
         self.session.loads.insert(id, (at, query));
+    }
+
+    /// Pins a store, changes it, and reads what it had.
+    fn read_pinned(&mut self, at: usize, group: GroupId) {
+        let (store, pin) = (Box::new(self.groups[at].store().clone()), self.dice.below(3));
+        let command = |operation| Command::Pin { group, pin, operation };
+        self.submit(format!("pin {group}"), command(PinOperation::Take));
+        (0..3).for_each(|_| _ = self.write_store(at, group));
+        let (first, last) = (Sequence::new(1), store.mark.unwrap_or_default().last.plus(3));
+        let (messages, bytes) = (1 << self.dice.below(8), self.draw_limit());
+        let id =
+            self.issue_load(|id| command(PinOperation::Read { id, first, last, messages, bytes }));
+        let query =
+            Query::Messages { store, first, last, messages, bytes, allows_summaries: false };
+        self.session.loads.insert(id, (at, query));
+        self.submit(format!("release the pin of {group}"), command(PinOperation::Release));
     }
 
     pub(super) fn issue_load(&mut self, command: impl FnOnce(LoadId) -> Command) -> LoadId {
