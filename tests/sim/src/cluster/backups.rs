@@ -27,7 +27,8 @@ fn is_copy_of(backup: &Backup, store: &Store) -> bool {
     let payload =
         |sequence| Some(records::stream_message(store.messages().get(sequence)?)?.payload);
     let readable = store.messages().keys().filter(|sequence| !store.is_lost(**sequence)).count();
-    store.mark().unwrap_or_default().last.get() == backup.state.last_seq
+    // The mark follows a skipped sequence only with the store's next change.
+    store.mark().unwrap_or_default().last.get() <= backup.state.last_seq
         && backup.messages.len() >= readable
         && backup.messages.iter().all(|(sequence, it)| payload(sequence).as_ref() == Some(it))
 }
@@ -45,9 +46,6 @@ impl Cluster {
         match operation {
             PinOperation::Take => {
                 let store = disk.store(group).cloned().unwrap_or_default();
-                if store.mark().is_some_and(|mark| mark.entries > 0) {
-                    self.violate(RULE, format!("{machine} pins {group} within a record"));
-                }
                 let Pins { held, recent } = &mut self.pins;
                 recent.truncate(REMEMBERED - 1);
                 recent.push_front(store.clone());

@@ -70,7 +70,7 @@ impl Cluster {
     /// A cluster whose only configured group is the meta group, and whose nodes serve JetStream
     /// clients: through their own routers if it `is_routed`, and otherwise through a NATS server.
     pub(crate) fn with_jetstream(
-        setup: Setup,
+        mut setup: Setup,
         mut driver: Driver,
         is_routed: bool,
         dice: &mut Dice,
@@ -92,6 +92,8 @@ impl Cluster {
         }
         let mut own_dice = Dice::new(dice.clone().bits().rotate_left(29));
         if own_dice.chance(300_000) {
+            // A backup then takes many reads, between which the stream changes.
+            setup.limits.read_messages = setup.limits.read_messages.min(4);
             clients.backups = Some(Backups::new(own_dice, &mut server));
         }
         let promises = Promises::default();
