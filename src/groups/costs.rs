@@ -97,7 +97,7 @@ impl Cost {
                 parts[Part::Streams] = STREAM + leader;
                 // Most of a large snapshot is ids.
                 parts[Part::Ids] = snapshot;
-                parts[Part::Copies] = stream.origins.queued_bytes;
+                parts[Part::Copies] = stream.origins.queued_bytes.into();
                 crate::stream::costs::add(stream, &mut parts);
                 cost.promised =
                     crate::stream::costs::reservation(stream.config()).div_ceil(PROMISE) as u32;

@@ -83,6 +83,7 @@ impl Groups {
     /// Counts the bytes that the links of a stream have queued.
     pub(crate) fn count_queued_copies(&mut self, id: GroupId, bytes: u64) {
         let Some(group) = self.slots.get_mut(id) else { return };
+        let bytes = bytes.try_into().unwrap_or(u32::MAX);
         if group
             .stream_mut()
             .is_some_and(|it| core::mem::replace(&mut it.origins.queued_bytes, bytes) != bytes)

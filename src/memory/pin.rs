@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use core::ops::RangeInclusive;
 
 use bytes::Bytes;
 
@@ -17,12 +18,14 @@ pub(super) struct Pin {
     first: Sequence,
     last: Sequence,
     removed: BTreeMap<Sequence, Bytes>,
+    /// The ranges in which the store may have got other messages since.
+    replaced: Vec<RangeInclusive<Sequence>>,
 }
 
 impl Pin {
     pub(super) fn of(store: &Store) -> Self {
         let last = store.messages.last_key_value().map_or(Sequence::ZERO, |(last, _)| *last);
-        Self { first: Sequence::ZERO, last, removed: BTreeMap::new() }
+        Self { first: Sequence::ZERO, last, removed: BTreeMap::new(), replaced: Vec::new() }
     }
 
     /// Keeps the messages that a change is about to remove from the store.
@@ -31,9 +34,19 @@ impl Pin {
             let last = last.min(self.last);
             let unread = store.messages.range(first.max(self.first)..);
             for (sequence, record) in unread.take_while(|(at, _)| **at <= last) {
-                self.removed.entry(*sequence).or_insert_with(|| record.clone());
+                if !self.is_replaced(sequence) {
+                    self.removed.insert(*sequence, record.clone());
+                }
+            }
+            let may_add = matches!(change, StoreChange::Mend(_) | StoreChange::Clear);
+            if may_add && !self.replaced.contains(&(first..=last)) {
+                self.replaced.push(first..=last);
             }
         }
+    }
+
+    fn is_replaced(&self, sequence: &Sequence) -> bool {
+        self.replaced.iter().any(|range| range.contains(sequence))
     }
 
     /// Like [`Store::read`]. It frees the messages before `first`.
@@ -46,13 +59,14 @@ impl Pin {
     ) -> (Vec<StoredMessage>, Option<Sequence>) {
         (self.first, self.removed) = (first, self.removed.split_off(&first));
         let mut removed = self.removed.iter().peekable();
-        // A repair may have stored a removed message again.
-        let stored = store.messages.range(first..).filter(|(at, _)| !self.removed.contains_key(at));
+        let last = last.min(self.last);
+        let stored = store.messages.range(first..).take_while(|(at, _)| **at <= last);
+        let stored = stored.filter(|(at, _)| !self.is_replaced(at));
         let mut stored = stored.peekable();
         let merged = core::iter::from_fn(|| {
             let next = stored.peek().map_or(Sequence::MAX, |(at, _)| **at);
             removed.next_if(|(at, _)| **at < next).or_else(|| stored.next())
         });
-        store.read_from(merged, last.min(self.last), max_messages, bytes)
+        store.read_from(merged, last, max_messages, bytes)
     }
 }

@@ -15,11 +15,7 @@ impl Raft {
         let unique =
             (context.wall_time().as_nanos() << 1) ^ u64::from_le_bytes(*self.me.as_bytes());
         let follows_loss = core::mem::take(&mut self.has_unrecorded_loss);
-        let id = self.mandate.policy.takes_census.then(|| Election::id(unique, follows_loss))?;
-        if follows_loss {
-            self.loss_at = self.log.last().index.next();
-        }
-        Some(id.to_le_bytes())
+        self.mandate.policy.takes_census.then(|| Election::id(unique, follows_loss).to_le_bytes())
     }
 
     /// Withdraws the proof that this log continues earlier ones, because its replica goes on without some of
@@ -36,7 +32,8 @@ impl Raft {
     /// Whether a snapshot of the applied state would cover the record that follows the last loss. A learner
     /// that has copied the lost data then needs that snapshot, which removes the data there too.
     pub(crate) fn has_applied_loss(&self) -> bool {
-        !self.has_unrecorded_loss && self.applies.applied() >= self.loss_at
+        let is_unapplied = |it: Election| it.follows_loss() && it.first > self.applies.applied();
+        !self.has_unrecorded_loss && !self.log.elections().any(is_unapplied)
     }
 
     /// The elections up to a record of the log.

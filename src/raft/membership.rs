@@ -33,8 +33,6 @@ pub(crate) struct Membership {
     others: Arc<[PeerId]>,
     /// All peers except this one that are members at any record of the log.
     others_ever: Arc<[PeerId]>,
-    /// The servers that may have copied the log, and that it does not name yet.
-    learners: Vec<PeerId>,
     /// Whether this node has been a member at any time since construction. False while it joins.
     was_member: bool,
     /// The members to start with if every probed peer reports that the group is new.
@@ -94,19 +92,9 @@ pub enum ChangeError {
 impl Membership {
     /// Creates the membership of a log without changes.
     pub(super) fn new(me: PeerId, base: Members) -> Self {
-        let (changes, others, others_ever, learners, was_member, initial, reported) =
-            Default::default();
-        let mut new = Self {
-            base,
-            changes,
-            me,
-            others,
-            others_ever,
-            learners,
-            was_member,
-            initial,
-            reported,
-        };
+        let (changes, others, others_ever, was_member, initial, reported) = Default::default();
+        let mut new =
+            Self { base, changes, me, others, others_ever, was_member, initial, reported };
         new.refresh();
         new
     }
@@ -247,17 +235,6 @@ impl Membership {
 
     pub(super) const fn others_ever(&self) -> &Arc<[PeerId]> {
         &self.others_ever
-    }
-
-    pub(super) fn set_learners(&mut self, servers: &[PeerId]) {
-        let is_learner =
-            |server: &&PeerId| **server != self.me && !self.others_ever.contains(server);
-        self.learners = servers.iter().filter(is_learner).copied().collect();
-    }
-
-    /// The servers that may have a record which is corrupt here.
-    pub(super) fn record_holders(&self) -> Arc<[PeerId]> {
-        self.others_ever.iter().chain(&self.learners).copied().collect()
     }
 
     pub(super) const fn was_member(&self) -> bool {

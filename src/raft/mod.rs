@@ -189,8 +189,6 @@ pub(crate) struct Raft {
     started_empty: bool,
     /// Whether the replica has given up data, and no id in the log says so yet.
     has_unrecorded_loss: bool,
-    /// The record with the last such id.
-    loss_at: Index,
     /// The record that a snapshot must cover to replace corrupt data.
     corrupt_through: Option<Index>,
     /// The catchups of followers that such data has ended since the last snapshot.
@@ -358,7 +356,6 @@ impl Raft {
             lost_only_log_end: false,
             started_empty: false,
             has_unrecorded_loss: false,
-            loss_at: Index::ZERO,
             corrupt_through: None,
             blocked_catchups: 0,
             store_target: Index::ZERO,

@@ -4,7 +4,7 @@ use alloc::format;
 
 use bytes::Bytes;
 
-use super::{Context, DropReason, Position, Raft, lend};
+use super::{Context, DropReason, Position, Raft, lend, view};
 use crate::ids::{Index, PeerId};
 use crate::recovery::Company;
 use crate::wire::AppendEntry;
@@ -45,8 +45,8 @@ impl Raft {
 
     /// Has an only member ask the other assigned servers for a corrupt record, because it may be adding them.
     pub(crate) fn ask_for_records(&mut self, assigned: &[PeerId]) {
-        if self.recovery.tail().is_some() {
-            self.membership.set_learners(if self.membership.is_alone() { assigned } else { &[] });
+        if let Some(tail) = self.recovery.tail_mut() {
+            tail.set_learners(if self.membership.is_alone() { assigned } else { &[] });
         }
     }
 
@@ -57,10 +57,11 @@ impl Raft {
         from: Option<PeerId>,
         record: &Bytes,
     ) -> Result<(), DropReason> {
-        let holders = self.membership.record_holders();
+        let Some(tail) = self.recovery.tail() else { return Ok(()) };
+        let holders = tail.holders(view!(self));
         self.membership.check_member(from.filter(|peer| !holders.contains(peer)))?;
         let entry = AppendEntry::decode(record)?;
-        if self.recovery.tail().is_some_and(|tail| tail.is_missing(&self.log, &entry)) {
+        if tail.is_missing(&self.log, &entry) {
             // A copy, because a slice would keep the peer's whole frame in memory.
             self.replace_record(context, &Bytes::copy_from_slice(record));
         }

@@ -152,9 +152,9 @@ pub struct Stream {
     pub(crate) clock_lead: i64,
     /// Whether no other replica can supply what this one cannot read; `None` outside a node.
     pub(crate) sole: Option<bool>,
-    backup_reads: to_backup::BackupReads,
+    backup_reads: Option<Box<to_backup::BackupReads>>,
     /// The number of servers that are no members yet, and may have copied its messages.
-    pub(crate) learners: usize,
+    pub(crate) learners: u8,
     /// Whether this survivor of a rescue may have given up messages. `None` in any other replica, and
     /// once the stream has reached the new incarnation.
     pub(crate) lost_in_rescue: Option<bool>,
@@ -365,7 +365,7 @@ impl Stream {
             suspension: resume::Suspension::default(),
             clock_lead: 0,
             sole: None,
-            backup_reads: Default::default(),
+            backup_reads: None,
             learners: 0,
             lost_in_rescue: None,
             gaps_through: Index::ZERO,
@@ -626,7 +626,7 @@ impl Stream {
             publisher.handle_read(context, load, messages);
         }
         self.reads.handle_read(context, &self.acks, load, messages, next);
-        self.backup_reads.handle_read(context, load, messages, next);
+        self.complete_backup_read(context, load, Ok((messages, next)));
         let current = self.is_current();
         self.reads.fetches.handle_read(context, &mut self.contents, current, load, messages, next);
         self.with_scrubber(context, |it, turn, exact| {
@@ -643,7 +643,7 @@ impl Stream {
         lost: LostMessages,
     ) {
         // A backup goes on, and fails at its end if it lacks a message.
-        self.backup_reads.handle_read(context, load, &[], Some(lost.last.next()));
+        self.complete_backup_read(context, load, Ok((&[], Some(lost.last.next()))));
         if self.pass_over_lost(context, load, &lost) {
             return;
         }
@@ -673,7 +673,7 @@ impl Stream {
         }
         self.handle_page(context, load, Err(why));
         self.server.handle_read_failed(context, load, why);
-        self.backup_reads.read_failed(load, why);
+        self.complete_backup_read(context, load, Err(why));
         if let Some(mut publisher) = self.publisher() {
             publisher.handle_read_failed(context, load);
         }

@@ -103,7 +103,7 @@ pub(crate) struct Origins {
     /// On the leader, the progress of the mirror or of each source, in the configuration's order.
     pub(crate) progress: Vec<Progress>,
     /// On the leader, the bytes that its links have received and not proposed.
-    pub(crate) queued_bytes: u64,
+    pub(crate) queued_bytes: u32,
     /// Whether this replica leads a mirror that has come close to its origin.
     pub(crate) caught_up: bool,
 }

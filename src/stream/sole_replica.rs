@@ -55,7 +55,7 @@ impl Stream {
         // No rescan would reach what this replica gave up at the front while it was the only one.
         let is_given_up = lost.last < self.contents.index.first();
         // A learner that asks for these messages does not have them, but another may.
-        let may_be_copied = self.learners > usize::from(self.server.owns(load));
+        let may_be_copied = self.learners > u8::from(self.server.owns(load));
         if !(is_given_up || self.is_sole() && !may_be_copied) || !self.is_current() {
             return false;
         }

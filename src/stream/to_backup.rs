@@ -4,6 +4,7 @@
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use core::fmt::Display;
 
 use super::Stream;
 use super::read::decode;
@@ -30,32 +31,6 @@ pub(crate) struct BackupRead {
 pub(super) struct BackupReads {
     waiting: SortedSet<LoadId>,
     done: VecDeque<BackupRead>,
-}
-
-impl BackupReads {
-    /// Completes a read, if it is one of a backup.
-    pub(super) fn handle_read(
-        &mut self,
-        context: &Context<'_>,
-        id: LoadId,
-        messages: &[StoredMessage],
-        next: Option<Sequence>,
-    ) {
-        if self.waiting.remove(&id) {
-            let messages = messages.iter().map(|stored| decode(stored, context.limits));
-            let messages: Result<_, _> = messages.collect();
-            let result = messages.map(|messages| (messages, next));
-            let result = result.map_err(|why| ApiError::STREAM_GENERAL.with(&[("err", &why)]));
-            self.done.push_back(BackupRead { id, result });
-        }
-    }
-
-    pub(super) fn read_failed(&mut self, id: LoadId, why: &str) {
-        if self.waiting.remove(&id) {
-            let result = Err(ApiError::STREAM_GENERAL.with(&[("err", &why)]));
-            self.done.push_back(BackupRead { id, result });
-        }
-    }
 }
 
 impl Stream {
@@ -93,12 +68,30 @@ impl Stream {
             }
             None => self.contents.store.read(context.out, (first, last), messages, bytes),
         };
-        self.backup_reads.waiting.insert(id);
+        self.backup_reads.get_or_insert_default().waiting.insert(id);
         id
     }
 
+    /// Completes a read, if it is one of a backup.
+    pub(super) fn complete_backup_read(
+        &mut self,
+        context: &Context<'_>,
+        id: LoadId,
+        result: Result<(&[StoredMessage], Option<Sequence>), &str>,
+    ) {
+        let Some(reads) = &mut self.backup_reads else { return };
+        if reads.waiting.remove(&id) {
+            let error = |why: &dyn Display| ApiError::STREAM_GENERAL.with(&[("err", why)]);
+            let result = result.map_err(|why| error(&why)).and_then(|(stored, next)| {
+                let messages = stored.iter().map(|stored| decode(stored, context.limits));
+                Ok((messages.collect::<Result<_, _>>().map_err(|why| error(&why))?, next))
+            });
+            reads.done.push_back(BackupRead { id, result });
+        }
+    }
+
     pub(crate) fn take_backup_read(&mut self) -> Option<BackupRead> {
-        self.backup_reads.done.pop_front()
+        self.backup_reads.as_mut()?.done.pop_front()
     }
 
     /// The ids in the duplicate window whose messages are removed or `omitted`, in the order of their sequences.

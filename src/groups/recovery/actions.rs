@@ -38,7 +38,7 @@ pub(in crate::groups) fn review_company(group: &mut Group, context: &mut Context
         None => facts.assigned_learners().count(),
     };
     let Group { member, machine: StateMachine::Stream(stream), .. } = group else { return };
-    stream.learners = learners;
+    stream.learners = learners.try_into().unwrap_or(u8::MAX);
     let may_fetch = has_former_member && stream.holdings().is_some_and(|it| it.catches_up);
     stream.sole = Some(has_only_copy && !may_fetch);
     let is_renumbered =

@@ -11,6 +11,8 @@
 
 use alloc::boxed::Box;
 use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
 use alloc::{format, vec};
 use core::cmp::Ordering;
 
@@ -19,7 +21,7 @@ use bytes::Bytes;
 use super::{IntactSince, Recovery, RecoveryState};
 use crate::command::{LogChange, Report};
 use crate::event::{Damage, Damaged, Impairment, Loss, StoreMark};
-use crate::ids::{ByteCount, Index, LoadId, Term};
+use crate::ids::{ByteCount, Index, LoadId, PeerId, Term};
 use crate::raft::{Env, Load, Loads, Log, Position, View};
 use crate::subject::{self, Subject};
 use crate::time::Time;
@@ -52,6 +54,8 @@ pub(crate) struct UnreadTail {
     is_joined: bool,
     /// Whether a record that the store lacks was skipped, and no message has followed it.
     hides_sequences: bool,
+    /// The servers that may have copied the log, although it may not name them.
+    learners: Vec<PeerId>,
     step: Step,
     inbox: Subject,
     loads: Loads,
@@ -215,13 +219,23 @@ impl UnreadTail {
         self.machine
     }
 
-    /// Requests the missing record from every other member, if a request is due.
+    pub(crate) fn set_learners(&mut self, servers: &[PeerId]) {
+        self.learners = servers.to_vec();
+    }
+
+    /// The servers that may have the missing record. The unread records may have added a former member again.
+    pub(crate) fn holders(&self, view: &View<'_>) -> Arc<[PeerId]> {
+        let members = view.membership.others_ever();
+        let learners = self.learners.iter().filter(|it| **it != view.me && !members.contains(it));
+        members.iter().chain(learners).copied().collect()
+    }
+
+    /// Requests the missing record from its [holders](Self::holders), if a request is due.
     pub(crate) fn request_record(&mut self, env: &mut Env<'_>) {
         let due = self.deadline().is_some_and(|retry_at| retry_at <= env.now);
         let Some(anchor) = self.anchor.filter(|_| due) else { return };
         self.step = Step::Missing { retry_at: env.now + env.timers.heartbeat };
-        // The unread records may have added a former member again.
-        let to = env.view.membership.record_holders();
+        let to = self.holders(env.view);
         if to.is_empty() {
             return;
         }
@@ -285,7 +299,7 @@ impl UnreadTail {
     pub(super) fn describe(&self, view: &View<'_>) -> String {
         let index = view.log.last().index.next();
         match self.deadline() {
-            _ if view.membership.record_holders().is_empty() => {
+            _ if self.holders(view).is_empty() => {
                 format!("record {index} is corrupt, and the group has no other member")
             }
             Some(_) => format!("requesting the corrupt record {index} from the other members"),
@@ -342,6 +356,7 @@ impl Recovery {
             full_since: None,
             is_joined: true,
             hides_sequences: false,
+            learners: Vec::new(),
             step: Step::Loading,
             inbox,
             loads,

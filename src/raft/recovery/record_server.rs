@@ -1,5 +1,7 @@
 //! Supplies the records that are corrupt on other members (see `log_repair`).
 
+use alloc::boxed::Box;
+
 use bytes::Bytes;
 
 use crate::ids::PeerId;
@@ -12,8 +14,8 @@ use crate::wire::RecordRequest;
 /// The record requests that wait for the disk.
 #[derive(Debug, Default)]
 pub(crate) struct RecordServer {
-    /// The inboxes of the members for which a record is being loaded.
-    inboxes: SortedMap<PeerId, Subject>,
+    /// The inboxes of the members for which a record is being loaded. Most replicas never have any.
+    inboxes: Option<Box<SortedMap<PeerId, Subject>>>,
 }
 
 impl RecordServer {
@@ -37,7 +39,7 @@ impl RecordServer {
         if let Some(record) = log.record(index) {
             env.out.push(send_to(peer, inbox, None, record.clone()));
         } else if !loads.any(|load| *load == Load::Record(peer)) {
-            self.inboxes.insert(peer, inbox);
+            self.inboxes.get_or_insert_default().insert(peer, inbox);
             loads.records(env, index, index, Load::Record(peer));
         }
         Ok(())
@@ -45,7 +47,8 @@ impl RecordServer {
 
     /// Sends the record that was loaded for another member, if the load has found it.
     pub(crate) fn loaded(&mut self, out: &mut Outbox, peer: PeerId, records: &[Bytes]) {
-        if let (Some(inbox), Some(record)) = (self.inboxes.remove(&peer), records.first()) {
+        let inbox = self.inboxes.as_mut().and_then(|inboxes| inboxes.remove(&peer));
+        if let (Some(inbox), Some(record)) = (inbox, records.first()) {
             out.push(send_to(peer, inbox, None, record.clone()));
         }
     }

@@ -42,7 +42,7 @@ impl Election {
         (unique & !1).max(2) | u64::from(follows_loss)
     }
 
-    const fn follows_loss(&self) -> bool {
+    pub(crate) const fn follows_loss(&self) -> bool {
         self.id & 1 == 1
     }
 }

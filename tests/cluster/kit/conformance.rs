@@ -219,7 +219,7 @@ fn each_wrong_disk_breaks_its_rule() {
         (Defect::DropsTruncations, Rule::NoFalseFailures),
         (Defect::IgnoresErasures, Rule::ReadsSeeEarlierWrites),
         (Defect::SummarizesNothing, Rule::SummariesMatchMessages),
-        (Defect::PinsNothing, Rule::ReadsSeeEarlierWrites),
+        (Defect::PinsNothing, Rule::ReadsSeeNoLaterWrites),
         (Defect::SharesPages, Rule::PagesComeBack),
         (Defect::InventsIndex, Rule::SavedIndexesAreCurrent),
         (Defect::IgnoresSetAside, Rule::GroupsAreSetAside),

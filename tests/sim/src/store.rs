@@ -150,7 +150,11 @@ impl Store {
         match change {
             StoreChange::Mend(repair) => {
                 let rest = self.lost_around(repair.last).filter(|(_, to, _)| *to > repair.last);
+                let head = self.lost_around(repair.first).filter(|(from, ..)| *from < repair.first);
                 self.lost.retain(|from, (to, _)| *to < repair.first || *from > repair.last);
+                self.lost.extend(
+                    head.map(|(from, _, counted)| (from, (repair.first.previous(), counted))),
+                );
                 self.lost.extend(rest.map(|(_, to, counted)| (repair.last.next(), (to, counted))));
             }
             StoreChange::Clear => (self.lost, self.missing) = (BTreeMap::new(), false),
@@ -247,6 +251,17 @@ mod tests {
         assert_eq!((read.len(), next), (2, Some(Sequence::new(9))));
         let (read, next) = store.read(*all.start(), *all.end(), 9, ByteCount::new(1));
         assert_eq!((read.len(), next), (1, Some(Sequence::new(3))));
+    }
+
+    #[test]
+    fn a_repair_leaves_the_rest_of_a_lost_range_lost() {
+        let (mut store, at) = (Store::default(), Sequence::new);
+        store.apply(&messages(&[1, 2, 3]), &mark(1, 1, 3));
+        store.lose_range(at(1), at(3), true);
+        let (first, last, block, places) = (at(2), at(2), Bytes::new(), Vec::new());
+        let repair = jetwake::command::RepairRange { first, last, block, places };
+        store.apply(&StoreChange::Mend(repair.into()), &mark(1, 1, 3));
+        assert_eq!([1, 2, 3].map(|it| store.is_lost(at(it))), [true, false, true]);
     }
 
     #[test]
