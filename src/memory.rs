@@ -109,7 +109,11 @@ impl MemoryDisk {
         });
         data.pins.clear();
         data.failed = None;
-        data.log.for_each_copy(|log| log.parts = Vec::new());
+        // An earlier write that is not durable yet may still need the parts.
+        if !data.log.current().parts.is_empty() {
+            data.log.write(LogChange::DropSnapshotParts);
+            self.unsynced.extend(self.buffered.then(|| name.clone()));
+        }
         opened(data.log.current(), data.store.current())
     }
 
