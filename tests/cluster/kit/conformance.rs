@@ -139,11 +139,14 @@ impl DiskUnderTest for Wrong {
                     next: None,
                 });
             }
-            (Defect::PinsNothing, &mut Command::Pin { group, operation, .. }) => {
-                if let PinOperation::Read { id, first, last, messages, bytes } = operation {
-                    command = Command::Read { id, group, first, last, messages, bytes };
-                }
-            }
+            (
+                Defect::PinsNothing,
+                &mut Command::Pin {
+                    group,
+                    operation: PinOperation::Read { id, first, last, messages, bytes },
+                    ..
+                },
+            ) => command = Command::Read { id, group, first, last, messages, bytes },
             (Defect::SharesPages, Command::Page { group, .. }) => *group = GROUP,
             (Defect::InventsIndex, Command::Page { operation: PageOperation::Load { id }, .. }) => {
                 return self.events.push_back(Event::IndexLoaded {
