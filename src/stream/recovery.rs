@@ -326,15 +326,16 @@ impl Stream {
         self.contents.rescan_requested && self.may_rescan(context) && self.rescan_lost(context)
     }
 
+    /// During a restore or catchup the index is incomplete, so the mark would omit messages.
+    fn is_at_rest(&self) -> bool {
+        self.is_current() && self.contents.staged.is_none() && self.is_between_records()
+    }
+
     fn may_rescan(&self, context: &Context<'_>) -> bool {
-        let at_boundary = self.contents.staged.is_none() && self.is_between_records();
-        // During a restore or catchup the index is incomplete, so the mark would omit messages.
         // Former members may never return, and count only if a census can end the wait for them.
-        self.is_current()
-            && at_boundary
+        self.is_at_rest()
             && (!self.peers.members.is_empty()
-                || (self.sole == Some(false) || self.learners > 0)
-                    && context.common.disk.sets_aside)
+                || self.sole == Some(false) && context.common.disk.sets_aside)
     }
 
     fn read_again(
@@ -343,7 +344,8 @@ impl Stream {
         suspect: SuspectRanges,
         why: String,
     ) -> bool {
-        if !self.may_rescan(context) {
+        // A learner is no reason for a requested rescan, because that would end each addition.
+        if !(self.may_rescan(context) || self.learners > 0 && self.is_at_rest()) {
             return false;
         }
         let mut restore = Restore::rescan(context, &mut self.contents, suspect);

@@ -55,7 +55,8 @@ impl Stream {
         // No rescan would reach what this replica gave up at the front while it was the only one.
         let is_given_up = lost.last < self.contents.index.first();
         // A learner that asks for these messages does not have them, but another may.
-        let may_be_copied = self.learners > u8::from(self.server.owns(load));
+        let may_be_copied = self.learners > u8::from(self.server.owns(load))
+            && self.contents.index.at_or_after(lost.first).is_some_and(|at| at <= lost.last);
         if !(is_given_up || self.is_sole() && !may_be_copied) || !self.is_current() {
             return false;
         }

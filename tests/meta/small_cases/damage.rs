@@ -141,6 +141,20 @@ fn a_learner_that_has_not_supplied_a_message_does_not_keep_it_once_it_is_given_u
 }
 
 #[test]
+fn corruption_that_only_the_disk_has_reported_does_not_end_an_addition() {
+    let mut servers = Servers::of_shape(Shape::Configured, 2);
+    servers.servers.iter_mut().for_each(|it| it.config.groups[0].members.truncate(1));
+    (0..2).for_each(|at| servers.start(at));
+    servers.serve().unwrap();
+    let (group, damaged) = (GroupId(0), jetwake::event::Damaged::Store(damage()));
+    servers.queue(0, Event::Corrupt { group, damaged });
+    servers.tick();
+    servers.ask(0, group, Request::AddPeer { peer: servers.peer(1) });
+    servers.wait(SECOND * 10);
+    assert_eq!(servers.node(0).status(group).unwrap().members.len(), 2);
+}
+
+#[test]
 fn the_only_member_of_a_configured_stream_asks_the_server_that_it_was_adding() {
     let mut servers = Servers::of_shape(Shape::Configured, 2);
     servers.servers.iter_mut().for_each(|it| it.config.groups[0].members.truncate(1));
