@@ -61,7 +61,8 @@ pub(super) fn probes(mirror: &StreamIndex, upper: Option<Sequence>) -> Result<Tr
     let Some(newest) = mirror.last_matching(&Filters::default()) else {
         return Ok(Trail::default());
     };
-    let start = upper.unwrap_or(newest).min(newest);
+    // `upper` may lie in a skip, which is longer than most of the distances.
+    let start = upper.and_then(|upper| mirror.at_or_before(upper)).unwrap_or(newest);
     let adjacent = if upper.is_some() { ADJACENT } else { 1 };
     let distances = (0..adjacent).chain((0..48).map(|doublings| adjacent << doublings));
     let mut sequences: Vec<_> = distances
@@ -170,6 +171,33 @@ mod tests {
         index
     }
 
+    fn search(mirror: &StreamIndex, origin: &StreamIndex) -> Retreat {
+        let mut upper = None;
+        loop {
+            let parting = probes(mirror, upper).unwrap().parting(origin).unwrap();
+            match retreat(mirror, upper, parting) {
+                Retreat::Search(bound) => upper = Some(bound),
+                result => return result,
+            }
+        }
+    }
+
+    #[test]
+    fn a_search_passes_the_sequences_that_a_given_up_history_has_skipped() {
+        for skips in [&[1 << 33][..], &[1 << 48], &[1 << 47, 1 << 48]] {
+            for first in [1, 900, 1000] {
+                let (mut mirror, mut origin) = (stream(1, 1000, 0), stream(first, 1000, 0));
+                for at in skips.iter().flat_map(|skip| *skip..skip + 3) {
+                    assert!(mirror.append(Sequence::new(at), b"s", 40, 20_000));
+                }
+                assert!(origin.append(Sequence::new(1 << 49), b"s", 40, 30_000));
+                origin.set_replaced_history(true);
+                let expected = Retreat::Cut(Sequence::new(1000));
+                assert_eq!(search(&mirror, &origin), expected, "{skips:?}, from {first}");
+            }
+        }
+    }
+
     #[test]
     fn a_mirror_finds_the_last_message_that_its_origin_has_too() {
         let mirror = stream(1, 1000, 0);
@@ -181,14 +209,7 @@ mod tests {
                 (1, 0, Retreat::Stop),
                 (301, 300, Retreat::Stop),
             ] {
-                let (origin, mut upper) = (stream(first, common, offset), None);
-                let result = loop {
-                    let parting = probes(&mirror, upper).unwrap().parting(&origin).unwrap();
-                    match retreat(&mirror, upper, parting) {
-                        Retreat::Search(bound) => upper = Some(bound),
-                        result => break result,
-                    }
-                };
+                let result = search(&mirror, &stream(first, common, offset));
                 assert_eq!(result, expected, "from {first}, common {common}, offset {offset}");
             }
         }

@@ -391,6 +391,16 @@ impl StreamIndex {
         chunk.at_or_after(0).map(|found| Sequence::new(number * CHUNK + found as u64))
     }
 
+    /// The last message at or before a sequence.
+    pub(crate) fn at_or_before(&self, sequence: Sequence) -> Option<Sequence> {
+        let (number, offset) = place(sequence.get());
+        let tail = (self.tail_number <= number).then_some((&self.tail_number, &self.tail));
+        tail.into_iter().chain(self.sealed.range(..=number).rev()).find_map(|(own, chunk)| {
+            let (found, _) = chunk.newest_first().find(|(at, _)| *own < number || *at <= offset)?;
+            Some(Sequence::new(own * CHUNK + found as u64))
+        })
+    }
+
     /// Appends a message. Skipped sequences count as deleted. Returns false if `sequence` is not
     /// after the last, if `size` is zero, or if the subject has over 65,535 bytes.
     #[must_use]
