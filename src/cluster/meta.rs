@@ -383,7 +383,7 @@ impl Meta {
         for (position, entry) in (0..).zip(entries) {
             let mut op = decode(&entry, limits)?;
             // A server that recovers its log may have responded to these requests before.
-            let is_recovered = self.replay.is_some() && !self.is_after_lost_records(index);
+            let is_recovered = !self.was_current && !self.is_after_lost_records(index);
             let id = EntryId { record: index, position };
             self.note_committed(&mut op, id, own, index <= self.last_on_disk || is_recovered);
             self.note_entry_groups(index, &op);

@@ -90,9 +90,10 @@ pub(crate) enum Restart {
 }
 
 impl Restart {
-    /// Only a new assignment names a preferred leader. A move and a server's start both drop that.
-    pub(crate) fn of(consumer: &ConsumerAssignment) -> Option<Self> {
-        if !is_watch(consumer) || consumer.group.preferred.is_some() {
+    /// A watch begins for the first time only if it has not moved, and its group `is_new` to this server.
+    /// A move drops the preferred leader.
+    pub(crate) fn of(consumer: &ConsumerAssignment, is_new: bool) -> Option<Self> {
+        if !is_watch(consumer) || is_new && consumer.group.preferred.is_some() {
             return None;
         }
         let recorded = consumer.group.newer.iter().find(|(name, _)| *name == CREATED_AFTER);
@@ -102,6 +103,15 @@ impl Restart {
                 Self::Since(consumer.created.unix_nanos().unwrap_or(0).saturating_sub(CLOCK_MARGIN))
             }
         })
+    }
+
+    /// Whether the watch may have been created after the `last` message of a replica. If that replica
+    /// merely lags, it must catch up first, or the client would get older messages.
+    pub(crate) fn may_follow(self, last: Sequence) -> bool {
+        match self {
+            Self::After(end) => end > last,
+            Self::Since(_) => true,
+        }
     }
 
     /// The consumer sequence that follows `last`.

@@ -112,6 +112,11 @@ impl Raft {
         self.founding = founding;
     }
 
+    /// Whether the group is known to have begun during this run of the server.
+    pub(crate) fn began_in_this_run(&self) -> bool {
+        self.founding == Founding::New
+    }
+
     /// Probes the members that have not reported their term. The probe is a vote request in term 0,
     /// which every member rejects with its own term.
     pub(super) fn probe_terms(&mut self, context: &mut Context<'_>) {

@@ -370,7 +370,8 @@ impl Dispatcher {
         self.record_skip(turn);
         let delivered = turn.consumer.projected().delivered;
         (self.reader, self.delivered, turn.drained) = (None, delivered, false);
-        let Some(Source { index, applied, required, is_applying: false, .. }) = turn.source else {
+        let Some(Source { index, raft, applied, required, is_applying: false, .. }) = turn.source
+        else {
             return Ok(());
         };
         let now = turn.context.now;
@@ -382,7 +383,8 @@ impl Dispatcher {
             // The client that created the consumer expects it to know the messages published before.
             let (required, until) = *self.start_after.get_or_insert((required, now + REPLICA_WAIT));
             let is_behind = applied < required || turn.overdue().is_some_and(Expiring::any);
-            if is_behind && now < until || !turn.has_room() {
+            let lacks_start = self.restart.is_some_and(|restart| restart.may_follow(index.last()));
+            if is_behind && now < until || lacks_start && !raft.is_current() || !turn.has_room() {
                 return Ok(());
             }
             let starting = match self.starting.take() {

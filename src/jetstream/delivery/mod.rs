@@ -482,7 +482,10 @@ impl Delivery {
         let subscriptions = dispatcher.subscribe(&config, domain, long);
         groups.out.set_client_subscriptions(Route::Consumer(id), subscriptions);
         if is_new {
-            dispatcher.restart = assignment_of(groups, &dispatcher).and_then(Restart::of);
+            let is_new_group =
+                groups.group_at(id).is_some_and(|it| it.member.raft.began_in_this_run());
+            dispatcher.restart =
+                assignment_of(groups, &dispatcher).and_then(|it| Restart::of(it, is_new_group));
             dispatcher.end_earlier_pulls(&mut groups.out);
         }
         (dispatcher.stream, dispatcher.revision, dispatcher.filters) = (stream, revision, filters);

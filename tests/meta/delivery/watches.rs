@@ -103,6 +103,28 @@ fn a_watch_leaves_a_server_that_stops_and_is_gone_there_after_its_return() {
 }
 
 #[test]
+fn a_watch_begins_again_on_a_server_that_learns_of_its_creation_long_after_a_restart() {
+    for loses_disk in [false, true] {
+        let mut client = watching(3, &json!({ "deliver_policy": "new" }));
+        client.script("publish a => a:4 #1 +0");
+        let host = client.leader();
+        let servers = &mut client.servers;
+        servers.stop_each(0..3);
+        match loses_disk {
+            true => servers.lose_disk(host),
+            false => servers.keep_meta_alone(host),
+        }
+        servers.start(host);
+        servers.wait(SECOND * 30);
+        servers.start_each(servers.others(host));
+        servers.wait(SECOND * 15);
+        ok(servers.js_publish("s.a", "data"));
+        servers.wait(SECOND);
+        assert_eq!(arrived(&mut client), [4, 5], "{loses_disk}");
+    }
+}
+
+#[test]
 fn a_consumer_that_is_not_ordered_begins_again_only_once_its_server_has_exited() {
     let mut client = watching(3, &json!({ "max_deliver": -1 }));
     client.take();
