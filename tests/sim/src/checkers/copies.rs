@@ -3,6 +3,8 @@
 //! Removals do not reach a copy. So it may have a message that its origin has removed, and may miss
 //! one that is not [owed](super::removals::Account::owed).
 
+use std::collections::BTreeSet;
+
 use jetwake::ids::Sequence;
 
 use super::acked_kept::Contents;
@@ -23,15 +25,20 @@ pub(crate) struct Origin<'a> {
 }
 
 impl Origin<'_> {
-    /// Checks copies, each with its sequence in the origin, in the order of the copying stream.
+    /// Checks copies, each with its sequence in the origin, in the order of the copying stream. That order
+    /// may begin again once for each sequence after which the stream `went_back` with its origin.
     fn check<'m>(
         &self,
         copies: impl Iterator<Item = (Sequence, &'m StreamMessage)>,
         keeps_times: bool,
+        went_back: &BTreeSet<Sequence>,
     ) -> Result<(), String> {
         let (name, mut seen) = (self.name, Vec::new());
+        let mut returns = went_back.iter();
         for (sequence, copy) in copies {
-            if let Some(previous) = seen.last().filter(|previous| **previous >= sequence) {
+            if let Some(previous) = seen.last().filter(|previous| **previous >= sequence)
+                && returns.next().is_none_or(|after| *after >= copy.sequence)
+            {
                 return Err(format!("message {sequence} of {name} follows message {previous}"));
             }
             seen.push(sequence);
@@ -45,6 +52,7 @@ impl Origin<'_> {
                 return Err(format!("message {sequence} of {name} is {original:?}, not {copy:?}"));
             }
         }
+        seen.sort_unstable();
         match self.wanted.iter().find(|wanted| seen.binary_search(wanted).is_err()) {
             Some(missing) => Err(format!("message {missing} of {name} is missing")),
             None => Ok(()),
@@ -66,17 +74,22 @@ impl Origin<'_> {
     }
 
     pub(crate) fn check_mirror(&self, mirror: &Contents) -> Result<(), String> {
-        self.check(mirror.iter().map(|(sequence, message)| (*sequence, message)), true)
+        let copies = mirror.iter().map(|(sequence, message)| (*sequence, message));
+        self.check(copies, true, &BTreeSet::new())
     }
 
-    pub(crate) fn check_source(&self, merged: &Contents) -> Result<(), String> {
+    pub(crate) fn check_source(
+        &self,
+        merged: &Contents,
+        went_back: &BTreeSet<Sequence>,
+    ) -> Result<(), String> {
         let copies = merged.values().filter_map(|message| {
             let field = records::stream_source(&message.header)?;
             let mut words = str::from_utf8(&field).ok()?.split(' ');
             words.next().filter(|origin| origin.split(':').next() == Some(self.name))?;
             Some((Sequence::new(words.next()?.parse().ok()?), message))
         });
-        self.check(copies, false)
+        self.check(copies, false, went_back)
     }
 }
 
@@ -120,7 +133,23 @@ mod tests {
             (&[1, 2, 3, 3], false, false),
         ] {
             assert_eq!(origin.check_mirror(&contents(copies)).is_ok(), is_mirror, "{copies:?}");
-            assert_eq!(origin.check_source(&contents(copies)).is_ok(), is_source, "{copies:?}");
+            let checked = origin.check_source(&contents(copies), &BTreeSet::new());
+            assert_eq!(checked.is_ok(), is_source, "{copies:?}");
+        }
+    }
+
+    #[test]
+    fn a_source_begins_its_order_again_only_once_after_it_went_back() {
+        let (stored, wanted) = (&contents(&[1, 2, 3]), [1, 2].map(Sequence::new).into());
+        let origin = Origin { name: "O", stored, wanted, is_falsified: &|_| false };
+        for (copies, after, is_sound) in [
+            (&[1, 3, 2][..], 2, true),
+            (&[1, 3, 2], 3, false),
+            (&[1, 3, 2, 1], 2, false),
+            (&[1, 3, 3], 2, false),
+        ] {
+            let checked = origin.check_source(&contents(copies), &[Sequence::new(after)].into());
+            assert_eq!(checked.is_ok(), is_sound, "{copies:?} after {after}");
         }
     }
 }

@@ -195,6 +195,7 @@ impl Cluster {
         let group = self.clients[number].plan.group;
         if let Told::Refused { code, text } = &told {
             self.coverage.count("requests refused");
+            self.operator.has_refused_ids |= self.healed && text.contains("no room for more ids");
             self.log_at(Detail::Messages, None, Some(group), |_| {
                 Kind::Client(format!("client {number} is refused: {code} {text}"))
             });

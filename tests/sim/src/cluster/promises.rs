@@ -708,8 +708,12 @@ impl Cluster {
                 origin
                     .excuse_replaced(&promises.stored[&copy], &promises.records[&group].displaced);
             }
-            let checked =
-                if is_mirror { origin.check_mirror(&held) } else { origin.check_source(&held) };
+            let checked = match is_mirror {
+                true => origin.check_mirror(&held),
+                false => {
+                    origin.check_source(&held, &self.losses[copy.0 as usize].copied_again_after)
+                }
+            };
             checked.map_err(|what| (rule, format!("group {copy} copies group {group}: {what}")))?;
         }
         let (last, end) = (self.model(copy).last(), self.model(current).last());

@@ -49,6 +49,8 @@ pub(super) struct Operator {
     pub(super) rests: bool,
     /// The groups that a former member leads, and since when.
     usurped: BTreeMap<GroupId, Time>,
+    /// Whether a client was refused for lack of room for message ids, since the last lifted budget.
+    pub(super) has_refused_ids: bool,
 }
 
 impl Operator {
@@ -179,6 +181,17 @@ impl Cluster {
                 self.note(Some(machine), waived::LIFTED_BUDGETS);
                 return self.restart_with_budget(machine, None);
             }
+        }
+    }
+
+    /// Restarts a node without its budget after a refusal that asks for that. No health check shows it.
+    pub(super) fn make_room_for_ids(&mut self) {
+        if std::mem::take(&mut self.operator.has_refused_ids)
+            && let Some(machine) = (self.machines().into_iter())
+                .find(|at| self.is_up(*at) && self.driver.budget_of(*at).is_some())
+        {
+            self.note(Some(machine), waived::LIFTED_BUDGETS);
+            self.restart_with_budget(machine, None);
         }
     }
 

@@ -37,6 +37,7 @@ impl Cluster {
         let poll = if self.is_scripted() { POLL_INTERVAL } else { POLL_INTERVAL * 13 };
         while !holds(self) && self.advance(until.min(self.now + poll)) {
             self.restart_halted(&mut restarted);
+            self.make_room_for_ids();
             if self.now < until.min(seen + PROGRESS_INTERVAL) {
                 continue;
             }

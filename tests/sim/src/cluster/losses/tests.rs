@@ -246,6 +246,23 @@ fn the_operator_lifts_a_budget_that_is_too_small_for_a_catchup() {
 }
 
 #[test]
+fn the_operator_lifts_a_budget_that_message_ids_have_filled() {
+    let mut cluster = Cluster::new(1, Setup::stream(3));
+    cluster.machines().into_iter().for_each(|at| cluster.restart_with_budget(at, Some(4096)));
+    cluster.wait_for_leader(GroupId(0));
+    let interval = Duration::from_micros(200);
+    cluster.add_client(ClientPlan { interval, payload: 8..9, ..ClientPlan::default() });
+    let mut before = None;
+    while before.replace(cluster.histories[0].acknowledgements())
+        != Some(cluster.histories[0].acknowledgements())
+    {
+        cluster.run_for(Duration::from_secs(2));
+    }
+    cluster.settle_soundly();
+    assert_eq!(cluster.coverage.get("memory budgets lifted"), 3);
+}
+
+#[test]
 fn a_moved_consumer_waits_for_no_removed_server_that_has_yet_to_open_it() {
     for restarts in [false, true] {
         let (meta, consumer, second) = (GroupId(0), GroupId(2), Duration::from_secs(1));
