@@ -25,19 +25,19 @@ pub(crate) struct Origin<'a> {
 }
 
 impl Origin<'_> {
-    /// Checks copies, each with its sequence in the origin, in the order of the copying stream. That order
+    /// Checks copies, each with its own sequence and that in the origin, in the order of the copying stream. That order
     /// may begin again once for each sequence after which the stream `went_back` with its origin.
     fn check<'m>(
         &self,
-        copies: impl Iterator<Item = (Sequence, &'m StreamMessage)>,
+        copies: impl Iterator<Item = (Sequence, Sequence, &'m StreamMessage)>,
         keeps_times: bool,
         went_back: &BTreeSet<Sequence>,
     ) -> Result<(), String> {
         let (name, mut seen) = (self.name, Vec::new());
         let mut returns = went_back.iter();
-        for (sequence, copy) in copies {
+        for (own, sequence, copy) in copies {
             if let Some(previous) = seen.last().filter(|previous| **previous >= sequence)
-                && returns.next().is_none_or(|after| *after >= copy.sequence)
+                && returns.next().is_none_or(|after| *after >= own)
             {
                 return Err(format!("message {sequence} of {name} follows message {previous}"));
             }
@@ -74,7 +74,7 @@ impl Origin<'_> {
     }
 
     pub(crate) fn check_mirror(&self, mirror: &Contents) -> Result<(), String> {
-        let copies = mirror.iter().map(|(sequence, message)| (*sequence, message));
+        let copies = mirror.iter().map(|(sequence, message)| (*sequence, *sequence, message));
         self.check(copies, true, &BTreeSet::new())
     }
 
@@ -83,11 +83,11 @@ impl Origin<'_> {
         merged: &Contents,
         went_back: &BTreeSet<Sequence>,
     ) -> Result<(), String> {
-        let copies = merged.values().filter_map(|message| {
+        let copies = merged.iter().filter_map(|(own, message)| {
             let field = records::stream_source(&message.header)?;
             let mut words = str::from_utf8(&field).ok()?.split(' ');
             words.next().filter(|origin| origin.split(':').next() == Some(self.name))?;
-            Some((Sequence::new(words.next()?.parse().ok()?), message))
+            Some((*own, Sequence::new(words.next()?.parse().ok()?), message))
         });
         self.check(copies, false, went_back)
     }
