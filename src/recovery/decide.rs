@@ -441,8 +441,13 @@ pub(crate) fn has_lost_replica(facts: &Facts<'_>, vacancy: Vacancy) -> bool {
     // An emptied server may have stopped just after it recovered the meta group's log. Only another
     // replica would still show that.
     let may_be_emptied = vacancy.was_meta_impaired || !is_replicated && vacancy.is_meta_replicated;
-    // A restore may state an earlier time of creation, and no client has seen its stream.
-    let matters = is_replicated || !vacancy.is_from_backup && facts.kind != Kind::Consumer;
+    let matters = is_replicated
+        || match facts.kind {
+            // A rescued meta group may have lost a move, and another server then has the consumer's terms.
+            Kind::Consumer => facts.cluster.first_update > 0,
+            // A restore may state an earlier time of creation, and no client has seen its stream.
+            _ => !vacancy.is_from_backup,
+        };
     // On an emptied server, a wrong clock must not let a plain group start empty.
     matters && may_be_emptied && (!vacancy.is_of_this_run || facts.kind == Kind::Plain)
 }

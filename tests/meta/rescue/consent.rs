@@ -122,6 +122,23 @@ fn an_only_member_that_was_rescued_while_its_group_grew_does_not_lead_again() {
     assert!(!servers.elected.contains(&host));
 }
 
+#[test]
+fn a_consumer_that_a_lost_move_may_have_erased_does_not_use_its_terms_again() {
+    let mut servers = cluster(3, 3, "file");
+    servers.js_consumer("S", "ONE", json!({ "num_replicas": 1 }));
+    let host = servers.consumer_hosts("S", "ONE")[0];
+    servers.wait(Duration::from_secs(3));
+    servers.stop_each(0..3);
+    servers.keep_meta_alone(host);
+    let survivor = servers.others(host)[0];
+    servers.start(survivor);
+    assert_eq!(names(&rescue(&mut servers, survivor, true, Some("NONE"))), [".meta"]);
+    servers.start_each(servers.others(survivor));
+    let (leader, group) = servers.await_consumer_leader("S", "ONE");
+    assert_eq!(leader, host);
+    assert!(servers.node(host).status(group).unwrap().term.get() > SKIPPED);
+}
+
 /// Rescues the meta group from a server that was down during `change` to the only replica of `S`, an
 /// interest stream without consumers. That replica then returns with ten messages.
 fn outlive_meta(change: impl FnOnce(&mut Servers)) -> Servers {
