@@ -13,12 +13,15 @@ use jetwake::wire::{RetentionPolicy, StreamConfig};
 
 use super::Cluster;
 use crate::checkers::acked_kept::Contents;
+use crate::checkers::committed_stays::touched;
 use crate::coverage::waived;
 use crate::jetstream::clients::publish_number;
 use crate::jetstream::plan::BUCKET;
 use crate::ledger;
+use crate::log::Log;
 use crate::network::Machine;
 use crate::records::{self, StreamMessage};
+use crate::store::Store;
 
 pub(crate) const CUSTODY: &str = "an acknowledged message is served, or waits for an operator";
 const CONFLICTS: &str = "only a restore or a rescue causes a conflict";
@@ -63,6 +66,33 @@ fn removes_messages(config: &StreamConfig) -> bool {
         || config.retention != RetentionPolicy::Limits
         || config.allow_rollup_hdrs
         || config.allow_msg_ttl
+}
+
+/// The messages that a replica can read from its store, or can still apply from its records before `end`.
+pub(super) fn readable(
+    log: &Log,
+    store: &Store,
+    end: Option<Index>,
+) -> impl Iterator<Item = StreamMessage> {
+    let stored = move |is_lost: bool| {
+        let messages = store.messages().iter();
+        let chosen = messages.filter(move |(sequence, _)| store.is_lost(**sequence) == is_lost);
+        chosen.filter_map(|(_, bytes)| records::stream_message(bytes))
+    };
+    let mark = store.mark().unwrap_or_default();
+    let logged = log
+        .records()
+        .filter(move |(index, _)| log.base() <= mark.applied && mark.applied < *index)
+        .take_while(move |(index, _)| log.is_readable(*index) && end.is_none_or(|end| *index < end))
+        .flat_map(move |(index, record)| {
+            // The replica does not apply again what it has applied of a record.
+            let is_begun = index <= touched(&mark);
+            let is_applied = move |message: &StreamMessage| {
+                is_begun && stored(true).any(|lost| lost.payload == message.payload)
+            };
+            ledger::messages_of(record).into_iter().filter(move |message| !is_applied(message))
+        });
+    stored(false).chain(logged)
 }
 
 impl Cluster {
@@ -124,15 +154,7 @@ impl Cluster {
         let Some((log, store)) = both.filter(|_| self.is_in_custody(group)) else {
             return BTreeSet::new();
         };
-        let intact = store.messages().iter().filter(|(sequence, _)| !store.is_lost(**sequence));
-        let stored = intact.filter_map(|(_, bytes)| records::stream_message(bytes));
-        let applied = store.mark().unwrap_or_default().applied;
-        let unapplied =
-            log.records().filter(|(index, _)| log.base() <= applied && applied < *index);
-        let logged = unapplied
-            .take_while(|(index, _)| log.is_readable(*index) && end.is_none_or(|end| *index < end))
-            .flat_map(|(_, record)| ledger::messages_of(record));
-        stored.chain(logged).filter_map(|message| self.publish_of(group, &message)).collect()
+        readable(log, store, end).filter_map(|message| self.publish_of(group, &message)).collect()
     }
 
     /// Notes that a fault has hit a replica that could read these messages before.

@@ -16,7 +16,9 @@ pub(super) struct LogEnd {
     pub(super) term: Term,
     pub(super) index: Index,
     pub(super) voters: Voters,
-    /// The members as of the commit index in the last record.
+    /// The commit index in the last record.
+    commit: Index,
+    /// The members as of that index.
     pub(super) committed: Voters,
 }
 
@@ -30,7 +32,8 @@ impl Cluster {
             let stated =
                 || Voters::of_peer_state(&records::peer_state_of_snapshot(&snapshot.file)?);
             let voters = record.map(|it| it.voters).or_else(stated)?;
-            Some(LogEnd { term: snapshot.term, index: snapshot.index, voters, committed: voters })
+            let (term, index) = (snapshot.term, snapshot.index);
+            Some(LogEnd { term, index, voters, commit: index, committed: voters })
         };
         let Some((digest, last)) = log.record(log.last()).and_then(ledger::read) else {
             return of_snapshot();
@@ -38,7 +41,7 @@ impl Cluster {
         let voters = known.voters_at(log.last(), Some(digest))?;
         let committed = known.voters_at(last.commit, log.digest(last.commit));
         let committed = committed.or_else(|| Some(of_snapshot()?.voters)).unwrap_or(voters);
-        Some(LogEnd { term: last.term, index: log.last(), voters, committed })
+        Some(LogEnd { term: last.term, index: log.last(), voters, commit: last.commit, committed })
     }
 
     /// The end of the most up-to-date log.
@@ -46,7 +49,8 @@ impl Cluster {
         let ends = self.machines().into_iter().filter_map(|at| self.log_end(at, group));
         ends.max_by_key(|end| (end.term, end.index)).unwrap_or_else(|| {
             let voters = self.ledger.group(group).map(|it| it.founders()).unwrap_or_default();
-            LogEnd { term: Term::ZERO, index: Index::ZERO, voters, committed: voters }
+            let index = Index::ZERO;
+            LogEnd { term: Term::ZERO, index, voters, commit: index, committed: voters }
         })
     }
 
@@ -158,10 +162,13 @@ impl Cluster {
                 let can_repair = |at: &Machine| {
                     newest.is_some_and(|newest| self.can_supply(*at, *newest, group))
                 };
-                // Nothing shows whether the later records of another history were acknowledged.
+                // Nothing shows whether the later records of another history were acknowledged. A group that
+                // was founded again may also meet a restored disk with the commits of its first founding.
                 let end_of = |at: &Machine| self.log_end(*at, group).map(|end| end.index);
                 let is_contradicted = present.iter().any(|at| {
+                    let commit = self.log_end(*at, group).map(|end| end.commit);
                     self.is_marked_forked(*at, group) && end_of(at) > newest.and_then(end_of)
+                        || self.harm(group) == Harm::Forgotten && commit > newest.and_then(end_of)
                 });
                 let needed = if is_contradicted { quorum } else { needed };
                 intact().count() < needed || !intact().any(|at| has_messages(at) && can_repair(at))

@@ -291,3 +291,46 @@ fn a_moved_consumer_waits_for_no_removed_server_that_has_yet_to_open_it() {
         assert_eq!(cluster.violations().iter().any(|it| it.rule == CONSENT), !restarts);
     }
 }
+
+#[test]
+fn a_group_needs_a_rescue_if_a_damaged_member_knows_of_a_commit_that_the_intact_one_lacks() {
+    let (group, second) = (GroupId(0), Duration::from_secs(1));
+    let mut cluster = recovering(2);
+    let restored = cluster.wait_for_leader(group);
+    cluster.add_client(ClientPlan { messages: 10, ..ClientPlan::default() });
+    cluster.run_for(second);
+    let image = cluster.disk(restored).image();
+    for machine in cluster.machines() {
+        cluster.crash(machine);
+        cluster.spoil(machine, group, Rot::Wiped);
+    }
+    cluster.machines().into_iter().for_each(|at| cluster.restart(at));
+    cluster.wait_for_leader(group);
+    cluster.crash(restored);
+    cluster.spoil(restored, group, Rot::Votes);
+    assert!(!cluster.needs_rescue(group));
+    cluster.disk_mut(restored).restore(image);
+    cluster.spoil(restored, group, Rot::Votes);
+    assert!(cluster.needs_rescue(group));
+}
+
+#[test]
+fn a_record_that_the_store_has_begun_is_no_copy_of_the_messages_that_it_has_lost() {
+    let (group, mut cluster) = (GroupId(0), recovering(1));
+    let only = cluster.wait_for_leader(group);
+    cluster.add_client(ClientPlan { messages: 1, ..ClientPlan::default() });
+    cluster.run_for(Duration::from_millis(100));
+    cluster.disk_mut(only).conditions.crash_keeps = Some(usize::MAX);
+    cluster.crash(only);
+    let log = cluster.disk(only).log(group).unwrap();
+    let applied = log.last().previous();
+    assert!(log.base() <= applied);
+    let mut store = cluster.disk(only).store(group).unwrap().clone();
+    let mut mark = store.mark().unwrap();
+    store.lose_range(mark.last, mark.last, true);
+    for (entries, copies) in [(0, 1), (1, 0)] {
+        (mark.applied, mark.entries) = (applied, entries);
+        store.apply(&jetwake::command::StoreChange::Mark, &mark);
+        assert_eq!(crate::cluster::custody::readable(log, &store, None).count(), copies);
+    }
+}
