@@ -27,7 +27,8 @@ pub(crate) struct Parting {
     pub(crate) passed: Sequence,
     /// It has passed none after this one.
     pub(crate) bound: Sequence,
-    /// The first landmark at whose sequence the stream has another message, or zero.
+    /// The first landmark at whose sequence the stream has another message. Without one, it is the
+    /// stream's first message that is newer than the whole trail, or else zero.
     pub(crate) differs: Sequence,
 }
 
@@ -77,6 +78,8 @@ impl Trail {
         let is_restore =
             !is_given_up && differing.is_none_or(|landmark| landmark.sequence >= first_new);
         let passed = if is_restore { bound } else { agreed };
+        let differs =
+            if differing.is_none() && first_new <= index.last() { first_new } else { differs };
         Ok(Parting { agreed, passed, bound, differs })
     }
 }
@@ -101,7 +104,7 @@ mod tests {
         let trail = trail_of(&[(2, 20), (6, 60)]);
         for Case { stream, passed, differs } in [
             Case { stream: &[10, 20, 30, 40], passed: 4, differs: 0 },
-            Case { stream: &[10, 20, 30, 91], passed: 3, differs: 0 },
+            Case { stream: &[10, 20, 30, 91], passed: 3, differs: 4 },
             Case { stream: &[0, 0, 0, 91, 92, 93, 94], passed: 3, differs: 6 },
             Case { stream: &[10, 20, 30, 41, 42, 43], passed: 2, differs: 6 },
             Case { stream: &[11, 21, 31, 41, 42, 43], passed: 0, differs: 2 },

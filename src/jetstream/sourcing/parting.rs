@@ -88,7 +88,7 @@ pub(super) enum Retreat {
     Search(Sequence),
     /// Set aside the messages after this one.
     Cut(Sequence),
-    /// No message agrees.
+    /// No message agrees, and no skip shows the place.
     Stop,
 }
 
@@ -96,14 +96,16 @@ pub(super) enum Retreat {
 pub(super) fn retreat(mirror: &StreamIndex, upper: Option<Sequence>, parting: Parting) -> Retreat {
     let Parting { agreed, passed, bound, differs } = parting;
     let is_open = mirror.at_or_after(agreed.next()).is_some_and(|next| next <= bound);
-    if differs == Sequence::ZERO {
+    let skipped = mirror.before_skip_of(bound);
+    if differs == Sequence::ZERO && skipped.is_none() {
         Retreat::Wait
     } else if is_open && upper.is_none_or(|upper| bound < upper) {
         Retreat::Search(bound)
-    } else if agreed == Sequence::ZERO {
-        Retreat::Stop
+    } else if agreed != Sequence::ZERO {
+        Retreat::Cut(skipped.map_or(passed, |before| before.min(passed)))
     } else {
-        Retreat::Cut(passed)
+        // The origin may have removed all common messages. A skip still shows where the two have parted.
+        skipped.or(mirror.before_skip_of(bound.next())).map_or(Retreat::Stop, Retreat::Cut)
     }
 }
 
@@ -195,6 +197,23 @@ mod tests {
                 let expected = Retreat::Cut(Sequence::new(1000));
                 assert_eq!(search(&mirror, &origin), expected, "{skips:?}, from {first}");
             }
+        }
+    }
+
+    #[test]
+    fn a_mirror_leaves_a_skip_once_its_origin_has_assigned_a_sequence_of_it() {
+        let mut mirror = stream(1, 1000, 0);
+        assert!(mirror.append(Sequence::new(1 << 48), b"s", 40, 20_000));
+        assert_eq!(search(&mirror, &stream(1, 1000, 0)), Retreat::Wait);
+        for (time, first) in [(15_000, 1), (25_000, 1), (15_000, 1002), (25_000, 1002)] {
+            let mut origin = stream(1, 1000, 0);
+            (1001..=1002).for_each(|at| assert!(origin.append(Sequence::new(at), b"s", 40, time)));
+            origin.compact(Sequence::new(first));
+            assert_eq!(
+                search(&mirror, &origin),
+                Retreat::Cut(Sequence::new(1000)),
+                "{time} {first}"
+            );
         }
     }
 

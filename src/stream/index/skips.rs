@@ -32,6 +32,12 @@ impl StreamIndex {
         runs.map(widen).filter(is_skip).collect()
     }
 
+    /// The last sequence before the skip that contains this one.
+    pub(crate) fn before_skip_of(&self, sequence: Sequence) -> Option<Sequence> {
+        let mut skips = self.skips().into_iter();
+        skips.find(|(first, last)| (*first..=*last).contains(&sequence)).map(|it| it.0.previous())
+    }
+
     /// Those gaps whose neighbours are too close in time for any deletion to have left them.
     pub(crate) fn skips_between_messages(&self) -> Vec<RangeInclusive<Sequence>> {
         let landmark = |sequence| Some(Landmark { sequence, time: self.times_of(sequence)?.0 });
