@@ -80,7 +80,7 @@ pub(crate) fn note_end(watch: &mut ConsumerAssignment, end: Sequence) {
     watch.group.newer.set(CREATED_AFTER, &end.get());
 }
 
-/// The second beginning of a watch that may have delivered before.
+/// The second beginning of a watch, or of another consumer that has lost its state.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Restart {
     /// Its client is owed every message after this sequence.
@@ -99,10 +99,13 @@ impl Restart {
         let recorded = consumer.group.newer.iter().find(|(name, _)| *name == CREATED_AFTER);
         Some(match recorded.and_then(|(_, number)| number.parse().ok()) {
             Some(end) => Self::After(Sequence::new(end)),
-            None => {
-                Self::Since(consumer.created.unix_nanos().unwrap_or(0).saturating_sub(CLOCK_MARGIN))
-            }
+            None => Self::since_creation(consumer),
         })
+    }
+
+    /// The beginning of any consumer whose assignment has no sequence.
+    pub(crate) fn since_creation(consumer: &ConsumerAssignment) -> Self {
+        Self::Since(consumer.created.unix_nanos().unwrap_or(0).saturating_sub(CLOCK_MARGIN))
     }
 
     /// Whether the watch may have been created after the `last` message of a replica. If that replica

@@ -23,6 +23,7 @@ use super::inboxes::Inboxes;
 use super::keys::{Admission, Keys, MAX_STEPS};
 use super::letters::Letters;
 use super::lull::Lull;
+use super::origin::Origin;
 use super::outgoing::{Outgoing, delivered_header};
 use super::pacing::Pacing;
 use super::pulls::{Backlog, Pulls, REPLICA_WAIT};
@@ -112,8 +113,7 @@ pub(super) struct Dispatcher {
     pub(super) reader: Option<Reader>,
     /// A new consumer's reader, while it searches for its starting position.
     pub(super) starting: Option<Box<Reader>>,
-    /// It is set for a watch that begins again.
-    pub(super) restart: Option<Restart>,
+    pub(super) origin: Origin,
     pub(super) pulls: Pulls,
     pub(super) push: Option<Push>,
     pub(super) acks: Acks,
@@ -184,7 +184,7 @@ impl Dispatcher {
             deadline: None,
             reader: None,
             starting: None,
-            restart: None,
+            origin: Origin::default(),
             pulls: Pulls::default(),
             push: None,
             acks: Acks::default(),
@@ -375,7 +375,9 @@ impl Dispatcher {
             return Ok(());
         };
         let now = turn.context.now;
-        if self.serving || turn.consumer.is_started() {
+        let is_lost =
+            matches!(self.origin, Origin::Lost(_)) && delivered == SequencePair::default();
+        if self.serving || turn.consumer.is_started() && !is_lost {
             let next = delivered.stream.next();
             inject_bug!(turn.context.limits, ResumeSkipsMessage, next = next.next());
             self.reader = Some(Reader::resume(turn.consumer.config(), next));
@@ -383,13 +385,14 @@ impl Dispatcher {
             // The client that created the consumer expects it to know the messages published before.
             let (required, until) = *self.start_after.get_or_insert((required, now + REPLICA_WAIT));
             let is_behind = applied < required || turn.overdue().is_some_and(Expiring::any);
-            let lacks_start = self.restart.is_some_and(|restart| restart.may_follow(index.last()));
+            let restart = self.origin.restart();
+            let lacks_start = restart.is_some_and(|restart| restart.may_follow(index.last()));
             if is_behind && now < until || lacks_start && !raft.is_current() || !turn.has_room() {
                 return Ok(());
             }
             let starting = match self.starting.take() {
                 Some(reader) => reader,
-                None => Box::new(Reader::start(turn.consumer.config(), index, self.restart)?),
+                None => Box::new(Reader::start(turn.consumer.config(), index, restart)?),
             };
             let stream = self.starting.insert(starting).first(turn, index)?;
             // In nats-server, only a single replica starts with an ack floor.
@@ -678,9 +681,9 @@ impl Dispatcher {
         if let Some(push) = &mut self.push {
             push.capture.check_credit(turn).map_err(Stop::Paced)?;
         }
-        let number = match self.restart {
-            Some(_) => Restart::number_after(self.delivered.consumer),
-            None => self.delivered.consumer.next(),
+        let number = match self.origin {
+            Origin::Watch(_) => Restart::number_after(self.delivered.consumer),
+            Origin::Policy | Origin::Lost(_) => self.delivered.consumer.next(),
         };
         let at = SequencePair { consumer: number, stream: sequence };
         let ack = AckSubject {

@@ -19,6 +19,7 @@ mod inboxes;
 mod keys;
 mod letters;
 mod lull;
+mod origin;
 mod outgoing;
 mod pacing;
 mod pulls;
@@ -43,6 +44,7 @@ use bytes::Bytes;
 
 use self::dispatcher::Dispatcher;
 use self::inboxes::LEADERSHIP_CHANGE;
+use self::origin::Origin;
 use self::outgoing::send_status;
 use self::push::Push;
 use self::read_budget::Supply;
@@ -53,7 +55,6 @@ use super::backup::Transfers;
 use super::link::{Link, is_foreign};
 use crate::cluster::assignments::Assignments;
 use crate::cluster::configs::filters;
-use crate::cluster::watches::Restart;
 use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
@@ -482,10 +483,7 @@ impl Delivery {
         let subscriptions = dispatcher.subscribe(&config, domain, long);
         groups.out.set_client_subscriptions(Route::Consumer(id), subscriptions);
         if is_new {
-            let is_new_group =
-                groups.group_at(id).is_some_and(|it| it.member.raft.began_in_this_run());
-            dispatcher.restart =
-                assignment_of(groups, &dispatcher).and_then(|it| Restart::of(it, is_new_group));
+            dispatcher.origin = Origin::of(groups, id, &dispatcher);
             dispatcher.end_earlier_pulls(&mut groups.out);
         }
         (dispatcher.stream, dispatcher.revision, dispatcher.filters) = (stream, revision, filters);

@@ -11,6 +11,7 @@ use serde_json::json;
 
 use super::acks::{Acks, drop_letter};
 use super::dispatcher::Dispatcher;
+use super::origin::Origin;
 use super::outgoing::send_status;
 use super::pulls::NO_MESSAGES;
 use super::reader::{Reader, first_at_start_time};
@@ -90,7 +91,7 @@ impl Dispatcher {
     /// Has the clients of a watch that begins again repeat their pulls. No other replica has recorded their
     /// [inboxes](super::inboxes), but their own servers know them.
     pub(super) fn end_earlier_pulls(&self, out: &mut Outbox) {
-        let is_needed = self.restart.is_some() && self.push.is_none();
+        let is_needed = matches!(self.origin, Origin::Watch(_)) && self.push.is_none();
         if is_needed && out.can_hold && out.clients.is_connected() {
             out.push_for_clients(ClientCommand::EndPulls(format!("{NEXT}{}", self.names).into()));
         }
