@@ -349,4 +349,6 @@ pub(crate) enum Choice {
     /// The best survivors, and the histories that serve.
     Listed,
     ThisServer,
+    /// The histories that serve on another server.
+    ServingOn(PeerId),
 }

@@ -227,6 +227,7 @@ impl Surveys {
             }
             Step::Confirm { ticket } => confirm(host, ticket, Choice::Listed),
             Step::Keep { ticket } => confirm(host, ticket, Choice::ThisServer),
+            Step::Yield { ticket, to } => confirm(host, ticket, Choice::ServingOn(to)),
             ref step => {
                 match host.group().map(|meta| meta.member.raft.name().as_str()) == step.group() {
                     true => recovery::receive(&mut host.groups, from, message),
@@ -251,7 +252,7 @@ impl Surveys {
 }
 
 impl Survey {
-    /// Sends the consent to the server that the operator has chosen, or else to all.
+    /// Sends the operator's choice to all servers.
     fn send_consent(self, host: &mut MetaHost) {
         let me = host.groups.me;
         let kept = self.keep.as_deref().map(PeerId::from_name);
@@ -259,7 +260,7 @@ impl Survey {
             let (choice, step) = match kept {
                 None => (Choice::Listed, Step::Confirm { ticket }),
                 Some(kept) if kept == server => (Choice::ThisServer, Step::Keep { ticket }),
-                Some(_) => continue,
+                Some(to) => (Choice::ServingOn(to), Step::Yield { ticket, to }),
             };
             match server == me {
                 true => confirm(host, ticket, choice),
@@ -294,7 +295,10 @@ fn objection(host: &MetaHost, Survey { list, keep, .. }: &Survey) -> Option<Stri
 
 fn can_continue_from(group: &StuckGroup, server: &str) -> bool {
     match &group.conflict {
-        Some(conflict) => conflict.server == server && !conflict.unassigned,
+        Some(conflict) if conflict.server == server => !conflict.unassigned,
+        Some(_) => {
+            group.replicas.iter().any(|it| it.server == server && it.state == Condition::Intact)
+        }
         None => group
             .replicas
             .iter()
@@ -321,7 +325,7 @@ fn why_not_from(list: &StuckList, server: &str) -> String {
              --confirm, or keep another server"
         )
     } else {
-        format!("server {server:?} has no replica that waits in one of the listed groups")
+        format!("server {server:?} has no replica of a listed group: name a server from the list")
     }
 }
 

@@ -159,6 +159,15 @@ impl Member {
         self.divergence.as_ref()?.conflict.filter(|_| self.census.is_some())
     }
 
+    /// Whether it is in conflict with a history in which this server has an intact replica.
+    pub(crate) fn is_in_conflict_with(&self, server: PeerId) -> bool {
+        let state = |peer| self.census()?.replicas.get(&peer);
+        self.conflict().and_then(state).zip(state(server)).is_some_and(|(leader, other)| {
+            other.condition == Condition::Intact
+                && Incarnation::of(other.term) == Incarnation::of(leader.term)
+        })
+    }
+
     /// Withdraws the proof that a rescue or restore has kept everything. An absent replica may have the
     /// only copy of a message that this one has given up since.
     pub(crate) fn gave_up_messages(&mut self, context: &mut Context<'_>) {

@@ -135,7 +135,11 @@ pub(crate) fn receive(groups: &mut Groups, sender: PeerId, RecoveryMessage(step)
                 member.contested(context, &around, &by, term);
             });
         }
-        Step::Survey { .. } | Step::Stuck { .. } | Step::Confirm { .. } | Step::Keep { .. } => {}
+        Step::Survey { .. }
+        | Step::Stuck { .. }
+        | Step::Confirm { .. }
+        | Step::Keep { .. }
+        | Step::Yield { .. } => {}
     }
 }
 

@@ -149,6 +149,10 @@ impl Tickets {
         let has_survivor = match choice {
             Choice::Listed => ticket.listed.confirm(groups),
             Choice::ThisServer => ticket.listed.keep(groups),
+            Choice::ServingOn(server) => {
+                ticket.listed.yield_to(groups, server);
+                return false;
+            }
         };
         if includes_meta {
             groups.tickets.of_meta = Some(ticket);
@@ -191,6 +195,17 @@ impl Listed {
             });
         }
         !self.survivors.is_empty()
+    }
+
+    /// Gives up the replicas that are in conflict with a history of which this server is a member.
+    fn yield_to(&self, groups: &mut Groups, server: PeerId) {
+        for &id in &self.conflicts {
+            groups.with(id, |group, context| {
+                if group.member.is_in_conflict_with(server) {
+                    group.member.give_up(context);
+                }
+            });
+        }
     }
 
     /// Continues each group from the local replica, unless that is empty.

@@ -115,15 +115,13 @@ fn a_crash_at_any_point_of_a_choice_loses_nothing_of_the_chosen_history() {
 }
 
 #[test]
-fn the_choice_of_a_server_that_does_not_wait_is_refused() {
+fn the_choice_of_an_unknown_server_is_refused() {
     let (mut servers, _) = with_late_server(Shape::Configured);
-    for server in ["n1", "nobody"] {
-        let id = servers.ask(0, META, Request::RescueFrom { server: server.into(), group: None });
-        servers.wait(SECOND * 10);
-        let answer = format!("{:?}", servers.answers[&id]);
-        assert!(answer.contains("has no replica that waits"), "{answer}");
-        assert!(servers.has_conflict(2) && servers.copies.is_empty());
-    }
+    let id = servers.ask(0, META, Request::RescueFrom { server: "nobody".into(), group: None });
+    servers.wait(SECOND * 10);
+    let answer = format!("{:?}", servers.answers[&id]);
+    assert!(answer.contains("has no replica of a listed group"), "{answer}");
+    assert!(servers.has_conflict(2) && servers.copies.is_empty());
 }
 
 #[test]

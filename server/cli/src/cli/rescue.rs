@@ -48,8 +48,8 @@ pub(super) struct RescueArguments {
     #[arg(long)]
     confirm: bool,
 
-    /// Continue the listed groups from this server's replicas instead. In a conflict, the history that
-    /// serves stops, and is set aside.
+    /// Continue the listed groups from this server's replicas instead. In a conflict, keep the history
+    /// that this server has, whether it serves or waits. The other is set aside.
     #[arg(long, value_name = "SERVER", conflicts_with = "confirm")]
     keep: Option<String>,
 

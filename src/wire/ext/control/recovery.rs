@@ -35,6 +35,8 @@ pub(crate) enum Step {
     Keep { ticket: u64 },
     /// The sender's history rivals the one that the recipient serves in this term, so the recipient stops.
     Contest { group: String, term: Term },
+    /// An operator has chosen this server's history for the groups in that response.
+    Yield { ticket: u64, to: PeerId },
 }
 
 impl Step {
@@ -46,9 +48,11 @@ impl Step {
             | Self::Campaign { group }
             | Self::Superseded { group, .. }
             | Self::Contest { group, .. } => Some(group),
-            Self::Survey { .. } | Self::Stuck { .. } | Self::Confirm { .. } | Self::Keep { .. } => {
-                None
-            }
+            Self::Survey { .. }
+            | Self::Stuck { .. }
+            | Self::Confirm { .. }
+            | Self::Keep { .. }
+            | Self::Yield { .. } => None,
         }
     }
 }
