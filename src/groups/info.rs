@@ -16,7 +16,7 @@ use crate::cluster::levels::{add_version, note_stream_level};
 use crate::consumer::Consumer;
 use crate::event::RecoveryStatus;
 use crate::ids::{LogSize, PeerId};
-use crate::internal::contacts::Contacts;
+use crate::internal::common::Common;
 use crate::internal::context::Context;
 use crate::limits::Timers;
 use crate::raft::{Health, Lacking, Raft, Status};
@@ -27,6 +27,10 @@ use crate::wire::{
     ClusterInfo, ConsumerInfo, ConsumerInfoResponse, GoTime, ResponseType, SequenceActivity,
     SequencePair, StreamInfo, StreamInfoResponse,
 };
+
+/// What an assigned group says while its server's replica of the meta group is forked.
+const AWAITS_CHOICE: &str = "waits for the meta group, of which this server has another history: \
+    `jetwake rescue` shows the choice";
 
 /// The server and cluster names that a group needs for its info.
 #[derive(Clone, Copy, Debug)]
@@ -90,12 +94,20 @@ impl Group {
     }
 
     /// The health that operators see. Replicas that differ need their attention, but go on serving.
-    pub(super) fn reported_health(&self, now: Time, timers: &Timers, pairs: &Contacts) -> Health {
-        let late = self.member.raft.late_partners(pairs, now, timers.heartbeat * 2);
+    pub(super) fn reported_health(&self, now: Time, timers: &Timers, common: &Common) -> Health {
+        let late = self.member.raft.late_partners(&common.pairs, now, timers.heartbeat * 2);
+        let awaits_choice = common.cluster.is_meta_forked
+            && self.wanted.is_some()
+            && self.member.conflict().is_none();
         match (&self.machine, late.unwrap_or_else(|| self.health(now, timers))) {
             (StateMachine::Stream(stream), Health::Healthy) => stream
                 .unresolved_difference()
                 .map_or(Health::Healthy, |(first, last)| Health::Differs { first, last }),
+            (_, Health::Opening | Health::New(_) | Health::Impaired(_) | Health::NotAMember)
+                if awaits_choice =>
+            {
+                Health::Stuck(AWAITS_CHOICE.into())
+            }
             (_, health) => self.member.explain(health),
         }
     }
@@ -199,7 +211,7 @@ impl Group {
 
     /// The fields of `jetwake` that every group has.
     fn group_info(&self, context: &Context<'_>, names: Names<'_>, status: &Status) -> Value {
-        let health = self.reported_health(context.now, context.timers, &context.common.pairs);
+        let health = self.reported_health(context.now, context.timers, context.common);
         let ago = |time| milliseconds(context.now.since(time));
         let name = |peer| names.name(peer);
         json!({

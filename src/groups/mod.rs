@@ -389,7 +389,7 @@ impl Groups {
     /// Whether a replica is current at `now`, and if not, why. Only the node knows overdue commands.
     pub(crate) fn health(&self, id: GroupId, now: Time) -> Option<Health> {
         let group = self.group_at(id)?;
-        Some(group.reported_health(now, self.timers_of(group), &self.common.pairs))
+        Some(group.reported_health(now, self.timers_of(group), &self.common))
     }
 
     /// Continues the catchups for which the budget has room again.

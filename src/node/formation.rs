@@ -529,7 +529,12 @@ impl Formation {
             false if !self.contacts.met.values().any(|it| it.card.servers.contains_key(me)) => {
                 "a member to reach this server: check cluster.advertise and the firewall".into()
             }
-            false => format!("the leader of {:?} to add this server", charter.members),
+            false => {
+                let members = Vec::from_iter(charter.members.iter().map(String::as_str)).join(", ");
+                format!(
+                    "the leader among {members} to add this server; if that lasts, run `jetwake rescue`"
+                )
+            }
         })
     }
 

@@ -52,7 +52,7 @@ impl Replica {
 /// | is on a restored disk, and has taken no client's write since the restore | The operator has replaced that replica, and the group did not need it. |
 /// | was left behind by a rescue that needs no consent: as one of two members whose partner went on, or after its removal | It has committed nothing alone. |
 /// | responded to the census of a rescue that needs no consent, has no later write, and is not forked unless its restore was declared | That rescue loses nothing of its own history, or the declaration is the consent. |
-/// | is a consumer that a rescue has left behind | It only delivers messages again. |
+/// | is a consumer that a rescue has left behind | It only delivers messages again. It [waits](Facts::may_be_only_consumer) if it may be the only assigned replica. |
 /// | was listed for a rescue that an operator confirmed, and has no later write | The operator has consented. |
 pub(crate) fn may_yield(facts: &Facts<'_>, own: &Replica, other: &Replica) -> bool {
     let Provenance { written, is_expendable, .. } = own.provenance;

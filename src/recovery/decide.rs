@@ -310,7 +310,7 @@ pub(crate) fn meet(facts: &Facts<'_>, own: &Replica, other: &Replica) -> Encount
     let has_state = other.exists()
         && other.last_index >= incarnation.first_index()
         && (other.has_leader || is_whole);
-    if has_state && may_yield {
+    if has_state && may_yield && !facts.may_be_only_consumer() {
         Encounter::SetAside(incarnation)
     } else if !may_yield && serves_alone(own, other) {
         Encounter::Contest
@@ -444,7 +444,7 @@ pub(crate) fn has_lost_replica(facts: &Facts<'_>, vacancy: Vacancy) -> bool {
     let matters = is_replicated
         || match facts.kind {
             // A rescued meta group may have lost a move, and another server then has the consumer's terms.
-            Kind::Consumer => facts.cluster.first_update > 0,
+            Kind::Consumer => facts.may_have_moved(),
             // A restore may state an earlier time of creation, and no client has seen its stream.
             _ => !vacancy.is_from_backup,
         };

@@ -210,6 +210,22 @@ impl<'a> Facts<'a> {
         self.assignment.and_then(|it| it.update).is_some_and(|it| it < self.cluster.first_update)
     }
 
+    /// Whether this is an assigned consumer whose move a rescued meta group may have lost.
+    pub(crate) const fn may_have_moved(&self) -> bool {
+        matches!(self.kind, Kind::Consumer)
+            && self.assignment.is_some()
+            && self.cluster.first_update > 0
+    }
+
+    /// Whether the meta group assigns a consumer to this server alone, or may once an operator has chosen
+    /// between two of its histories.
+    pub(crate) fn may_be_only_consumer(&self) -> bool {
+        self.kind == Kind::Consumer
+            && self.assignment.is_some()
+            && (!self.cluster.knows_assignments
+                || self.is_assigned_alone() && self.may_have_moved())
+    }
+
     /// The servers to which a stream in files may have moved or grown without its assignment showing that.
     pub(crate) fn forgotten_holders(&self) -> impl Iterator<Item = PeerId> {
         let is_possible = self.may_be_outdated() && !self.policy.in_memory;
@@ -288,7 +304,7 @@ impl<'a> Facts<'a> {
         !self.disk.is_intact
             && !self.disk.is_survivor
             && !self.cluster.servers.is_empty()
-            && self.may_be_outdated()
+            && (self.may_be_outdated() || self.may_have_moved())
             && self.is_assigned_alone()
             && self.disk.has_records
     }

@@ -42,7 +42,7 @@ const LOST: &str = "the group cannot elect a leader, because its servers have lo
 const IN_DOUBT: &str = "the restored replicas may be of different histories, so the group \
     waits: run `jetwake rescue` to choose";
 /// The same for a group that might go on if its servers knew their assignments.
-const AWAITS_META: &str = "the group waits for the meta group, which has no leader: \
+const AWAITS_META: &str = "the group waits until its servers have caught up with the meta group: \
     `jetwake rescue` shows why";
 
 /// The state of a census.

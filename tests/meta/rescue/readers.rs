@@ -233,3 +233,105 @@ fn a_stream_removes_acknowledged_jobs_again_after_it_has_lost_their_removal() {
         assert_eq!(contents(&mut servers, "S"), "", "{retention} {is_rescued}");
     }
 }
+
+/// The mirror `M` of `S` has copied the messages `a` and `b`, and `alone` after a rescue of its only server.
+/// The other servers have meanwhile stored `others`. Returns the mirror's server once all run again.
+fn mirror_a_rescued_minority(servers: &mut Servers, alone: &[&str], others: &[&str]) -> usize {
+    servers.js_create(json!({ "name": "M", "num_replicas": 1, "mirror": { "name": "S" } }));
+    let host = servers.hosts("M")[0];
+    servers.wait(Duration::from_secs(3));
+    servers.stop_each(servers.others(host));
+    confirm_all(servers, host);
+    put(servers, alone);
+    assert_eq!(contents(servers, "M"), format!("ab{}", alone.concat()));
+    servers.stop(host);
+    servers.start_each(servers.others(host));
+    put(servers, others);
+    host
+}
+
+#[test]
+fn a_mirror_leaves_a_rescued_history_for_one_that_has_skipped_nothing() {
+    for (alone, max_msgs) in [(&["x"][..], -1), (&["x"], 1), (&[], -1)] {
+        let mut servers = with_stream("limits");
+        let host = mirror_a_rescued_minority(&mut servers, alone, &["c", "d"]);
+        let limited = json!({ "name": "S", "num_replicas": 3, "max_msgs": max_msgs });
+        ok(servers.js_configure("UPDATE", &limited));
+        servers.start(host);
+        keep(&mut servers, (host + 1) % 3);
+        put(&mut servers, &["e"]);
+        let expected = if max_msgs == 1 { "abde" } else { "abcde" };
+        assert_eq!(contents(&mut servers, "M"), expected, "{alone:?}");
+    }
+}
+
+/// Keeps the history of one server in every group.
+fn keep(servers: &mut Servers, kept: usize) {
+    for _ in 0..4 {
+        if names(&rescue(servers, kept, false, None)).is_empty() {
+            return servers.wait(SETTLES);
+        }
+        let request = Request::RescueFrom { server: server_name(kept), group: None };
+        ok(servers.call((kept, META), request));
+    }
+    panic!("the conflicts do not end");
+}
+
+#[test]
+fn an_operator_keeps_a_servers_history_whether_it_serves_or_waits() {
+    for keeps_rescued in [false, true] {
+        let mut servers = with_stream("limits");
+        let host = mirror_a_rescued_minority(&mut servers, &["x"], &["c"]);
+        servers.start(host);
+        keep(&mut servers, if keeps_rescued { host } else { (host + 1) % 3 });
+        assert_eq!(contents(&mut servers, "S"), if keeps_rescued { "abx" } else { "abc" });
+        assert!(servers.all_healthy());
+    }
+}
+
+#[test]
+fn a_consumer_keeps_its_acks_until_an_operator_has_chosen_the_meta_groups_history() {
+    let mut servers = with_stream("limits");
+    let rescued = (servers.await_consumer_leader("S", "C").0 + 1) % 3;
+    servers.stop(rescued);
+    servers.wait(SETTLES);
+    servers.js_consumer("S", "C", json!({ "num_replicas": 1 }));
+    assert_eq!(consume(&mut servers), ["a", "b"]);
+    let kept = servers.consumer_hosts("S", "C")[0];
+    servers.stop_each(servers.others(rescued));
+    servers.start(rescued);
+    confirm_all(&mut servers, rescued);
+    servers.js_create(json!({ "name": "LATER", "num_replicas": 1 }));
+    servers.start_each(servers.others(rescued));
+    servers.wait(SETTLES);
+    let node = servers.node(kept);
+    for health in node.groups().filter_map(|group| node.health(group, servers.now)) {
+        assert!(health.is_healthy() || health.to_string().contains("`jetwake rescue`"), "{health}");
+    }
+    keep(&mut servers, kept);
+    put(&mut servers, &["c"]);
+    assert_eq!(consume(&mut servers), ["c"]);
+}
+
+#[test]
+fn a_consumer_that_has_lost_its_only_replica_begins_again_as_of_its_creation() {
+    for is_rescued in [false, true] {
+        let mut servers = with_stream("limits");
+        ok(servers.js("CONSUMER.DELETE.S.C", ""));
+        servers.js_consumer("S", "C", json!({ "num_replicas": 1, "deliver_policy": "new" }));
+        put(&mut servers, &["c"]);
+        let host = servers.consumer_hosts("S", "C")[0];
+        let [survivor, third] = servers.others(host)[..] else { panic!("three servers") };
+        servers.stop(host);
+        if is_rescued {
+            servers.stop(third);
+            confirm_all(&mut servers, survivor);
+        } else {
+            servers.lose_disk(host);
+            servers.start(host);
+        }
+        servers.wait(SETTLES);
+        put(&mut servers, &["d"]);
+        assert_eq!(consume(&mut servers), ["c", "d"], "{is_rescued}");
+    }
+}
