@@ -153,12 +153,16 @@ impl Cluster {
 
     /// Checks that all replicas of a consumer have the same state at the same index, and that this
     /// state includes every confirmed delivery and ack.
-    fn check_consumer(
+    pub(super) fn check_consumer(
         &mut self,
         group: GroupId,
         config: &ConsumerConfig,
     ) -> Result<(), (&'static str, String)> {
         self.stop_workers();
+        // A client replaces its watch until then.
+        if self.assigned.gone.contains(&group) {
+            return Ok(());
+        }
         let replicas = at_one_index(|| {
             self.wait_for("the replicas of a consumer agree", self.patience(), |cluster| {
                 cluster.agrees(group)

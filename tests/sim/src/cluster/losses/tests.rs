@@ -334,3 +334,21 @@ fn a_record_that_the_store_has_begun_is_no_copy_of_the_messages_that_it_has_lost
         assert_eq!(crate::cluster::custody::readable(log, &store, None).count(), copies);
     }
 }
+
+#[test]
+fn the_final_checks_wait_for_no_consumer_that_was_deleted_meanwhile() {
+    let (meta, consumer, second) = (GroupId(0), GroupId(2), Duration::from_secs(1));
+    let mut cluster = with_meta_group(3);
+    let leader = cluster.wait_for_leader(meta);
+    for request in [
+        api("STREAM.CREATE.S", r#"{"name":"S","num_replicas":3}"#),
+        api("CONSUMER.CREATE.S.C", r#"{"stream_name":"S","config":{"durable_name":"C"}}"#),
+        api("CONSUMER.DELETE.S.C", ""),
+    ] {
+        cluster.run_for(second);
+        cluster.call(leader, meta, request, second * 5).unwrap();
+    }
+    let GroupKind::Consumer(config) = cluster.groups[2].clone() else { panic!("a consumer") };
+    assert_eq!(cluster.check_consumer(consumer, &config), Ok(()));
+    cluster.assert_sound();
+}
