@@ -15,7 +15,7 @@ use crate::cluster::info_request::Topic;
 use crate::cluster::levels::{add_version, note_stream_level};
 use crate::consumer::Consumer;
 use crate::event::RecoveryStatus;
-use crate::ids::{LogSize, PeerId};
+use crate::ids::{Index, LogSize, PeerId};
 use crate::internal::common::Common;
 use crate::internal::context::Context;
 use crate::limits::Timers;
@@ -89,8 +89,18 @@ impl Group {
             (_, Health::NoLeader { .. }) if self.is_outside() && self.member.raft.was_member() => {
                 Health::NotAMember
             }
+            (_, Health::NoLeader { .. }) if self.is_abandoned_learner() => Health::NotAMember,
             (_, raft) => raft,
         }
+    }
+
+    /// Whether this replica has records of a configured group that has not added it, and will not by itself.
+    fn is_abandoned_learner(&self) -> bool {
+        let raft = &self.member.raft;
+        self.wanted.is_none()
+            && self.meta().is_none()
+            && raft.last_index() > Index::ZERO
+            && !(raft.was_member() || raft.status().observer || self.member.rejoins())
     }
 
     /// The health that operators see. Replicas that differ need their attention, but go on serving.

@@ -28,8 +28,8 @@ pub enum Health {
     /// The node is not a member yet and has no data of the group. The text describes what it is
     /// waiting for.
     New(String),
-    /// The node was a member, or was configured as one, but the log names only other peers: its
-    /// server was renamed or removed. No leader is known.
+    /// The log names only other peers: the node's server was renamed or removed, or its addition has
+    /// ended early. No leader is known.
     NotAMember,
     /// No leader is known.
     NoLeader {

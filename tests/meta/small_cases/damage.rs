@@ -155,6 +155,32 @@ fn corruption_that_only_the_disk_has_reported_does_not_end_an_addition() {
 }
 
 #[test]
+fn a_learner_whose_addition_has_ended_names_the_command_that_adds_it() {
+    for is_compacted in [false, true] {
+        let (group, mut servers) = (GroupId(0), Servers::of_shape(Shape::Configured, 2));
+        servers.servers.iter_mut().for_each(|it| it.config.groups[0].members.truncate(1));
+        (0..2).for_each(|at| servers.start(at));
+        servers.serve().unwrap();
+        if is_compacted {
+            servers.ask(0, group, Request::Snapshot);
+            servers.wait(SECOND);
+        }
+        servers.loses_catchups = true;
+        servers.ask(0, group, Request::AddPeer { peer: servers.peer(1) });
+        servers.wait(SECOND * 5);
+        servers.stop(0);
+        servers.loses_catchups = false;
+        servers.start(0);
+        servers.wait(SECOND * 120);
+        let health = servers.node(1).health(group, servers.now).unwrap().to_string();
+        assert!(health.contains("`jetwake peer add`"), "{is_compacted}: {health}");
+        servers.ask(0, group, Request::AddPeer { peer: servers.peer(1) });
+        servers.wait(SECOND * 10);
+        assert!(servers.node(1).health(group, servers.now).unwrap().is_healthy());
+    }
+}
+
+#[test]
 fn the_only_member_of_a_configured_stream_asks_the_server_that_it_was_adding() {
     let mut servers = Servers::of_shape(Shape::Configured, 2);
     servers.servers.iter_mut().for_each(|it| it.config.groups[0].members.truncate(1));

@@ -126,7 +126,7 @@ fn a_stream_whose_servers_all_run_says_that_it_waits_for_the_meta_group() {
     servers.wait(SECOND * 120);
     let stream = servers.stream(hosts[0]).unwrap();
     let health = servers.node(hosts[0]).health(stream, servers.now).unwrap().to_string();
-    assert!(health.contains("waits for the meta group"), "{health}");
+    assert!(health.contains("caught up with the meta group"), "{health}");
 }
 
 #[test]

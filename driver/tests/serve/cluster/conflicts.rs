@@ -51,7 +51,7 @@ async fn a_server_that_a_rescue_has_left_out_names_its_conflict_and_then_joins()
     start_with(&mut servers, 2, "").await;
     rescue(&servers, 2, "jetwake rescue").await;
     start_with(&mut servers, 1, "").await;
-    servers.logs(1, r#"waiting for the leader of {"n2"}"#).await;
+    servers.logs(1, r#"waiting for the leader among n2 to add"#).await;
     rescue(&servers, 1, "conflict").await;
     await_health(&servers, 1, 200, "ok").await;
 }
