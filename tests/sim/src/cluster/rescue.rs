@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use super::perform::CONTRACT;
 use super::{Cluster, Due};
+use crate::checkers::survival::Debt;
 use crate::coverage::waived;
 use crate::dice::{Dice, PerMillion};
 use crate::network::Machine;
@@ -81,6 +82,16 @@ impl Cluster {
         }
     }
 
+    /// Ends the obligation to serve the messages that only the replicas in conflict have.
+    pub(super) fn give_up_waiting_history(&mut self, group: GroupId) {
+        let mut serving = self.machines();
+        serving.retain(|at| !self.is_marked_forked(*at, group));
+        if let Some(leader) = self.leader(group) {
+            serving.retain(|at| self.incarnation(*at, group) == self.incarnation(leader, group));
+            self.owe_only_copies(group, &serving, Debt::Kept);
+        }
+    }
+
     /// Ends a listed conflict for one of its two histories.
     fn choose(&mut self, asked: Machine, group: GroupId, waiting: &str, is_assigned: bool) {
         let name = Some(self.numbers.name(group).as_str().into());
@@ -99,6 +110,7 @@ impl Cluster {
             }
             None => {
                 self.note(chosen, "conflicts ended for the serving history");
+                self.give_up_waiting_history(group);
                 Request::Rescue { confirm: true, group: name }
             }
         };

@@ -295,7 +295,12 @@ impl Cluster {
     }
 
     /// Reduces the debt for the messages that only other machines than these have.
-    fn owe_only_copies(&mut self, group: GroupId, machines: &[Machine], debt: Debt) {
+    pub(in crate::cluster) fn owe_only_copies(
+        &mut self,
+        group: GroupId,
+        machines: &[Machine],
+        debt: Debt,
+    ) {
         for item in &mut self.losses[group.0 as usize].survival.items {
             let has = |at: usize| Copies::on(&self.disks[at], group).is_some_and(|it| it.has(item));
             if item.debt == Debt::Served

@@ -1,5 +1,7 @@
 //! Two mistakes and procedures of an operator, which must cost no acknowledged message.
 
+use std::collections::BTreeMap;
+
 use jetwake::ids::GroupId;
 use jetwake::time::Duration;
 
@@ -90,7 +92,9 @@ impl Cluster {
                 self.violate(NO_TRACE, format!("the volume of {machine} counts as restored"));
             }
         }
-        if self.incarnations_of_groups() != before {
+        // The meta group's view of its groups may have changed since.
+        let is_newer = |(group, now)| before.get(&group).is_some_and(|then| now != *then);
+        if self.incarnations_of_groups().into_iter().any(is_newer) {
             self.violate(NO_TRACE, "a group has begun a new incarnation".into());
         }
         self.operator.rests = false;
@@ -110,9 +114,9 @@ impl Cluster {
         volume
     }
 
-    fn incarnations_of_groups(&self) -> Vec<Option<u64>> {
+    fn incarnations_of_groups(&self) -> BTreeMap<GroupId, Option<u64>> {
         let newest =
             |group| self.machines().into_iter().map(|at| self.incarnation(at, group)).max();
-        self.groups().map(newest).collect()
+        self.groups().map(|group| (group, newest(group))).collect()
     }
 }
