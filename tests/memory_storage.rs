@@ -13,7 +13,7 @@ use jetwake_disk::internals::simulation::SimulatedDisk;
 const SNAPSHOT: &[u8] = b"the state as of record 1";
 
 fn start(files: &BTreeMap<String, Vec<u8>>) -> SimulatedDisk {
-    SimulatedDisk::start(files, 1 << 16, 1, &[]).unwrap().0
+    SimulatedDisk::start(files, 1 << 16, 1, jetwake::ids::PeerId::from_name("n1"), &[]).unwrap().0
 }
 
 /// Opens the test's group under this id, and returns its snapshot.

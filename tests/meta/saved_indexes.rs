@@ -72,7 +72,9 @@ fn start(settings: &Value, files: &Files, now: Time) -> Single {
     // The engine alone keeps none.
     single.servers[0].setup.disk.generations = false;
     let name = single.servers[0].config.groups[0].name.clone();
-    let (engine, mut opened) = SimulatedDisk::start(files, 1 << 17, 1, &[name]).unwrap();
+    let (engine, mut opened) =
+        SimulatedDisk::start(files, 1 << 17, 1, jetwake::ids::PeerId::from_name("n1"), &[name])
+            .unwrap();
     (single.engine, single.now) = (Some(engine), now);
     single.create_node(0);
     single.queue(0, Event::Opened { group: GROUP, disk: opened.remove(0) });

@@ -330,6 +330,10 @@ fn refused<T>() -> io::Result<T> {
 }
 
 impl Volume for ReadOnly<Directory> {
+    fn server(&self) -> Option<jetwake::ids::PeerId> {
+        self.0.server()
+    }
+
     fn path(&self) -> &Path {
         self.0.path()
     }

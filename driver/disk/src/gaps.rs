@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jetwake::event::Failure;
+use jetwake::ids::PeerId;
 
 use crate::blocks::{Block, Run};
-use crate::placement::{Assignments, members};
+use crate::placement::{Assignments, peer_state};
 use crate::reader::Reader;
 use crate::segment::Extent;
 use crate::state::{Change, Group, State};
@@ -85,11 +86,19 @@ pub(crate) fn rewind_replicated(
     state: &mut State,
     mut before: BTreeMap<u64, Group>,
     reader: &mut Reader,
+    server: Option<PeerId>,
 ) -> Result<BTreeSet<u64>, Failure> {
     let (assignments, mut kept) = (Assignments::read(reader, state)?, BTreeSet::new());
     for (number, group) in &state.groups {
-        let replicas = members(reader, group)?.or_else(|| assignments.replicas(group));
-        if replicas == Some(1) || group.is_set_aside() {
+        let is_only = match peer_state(reader, group)? {
+            // A learner's log may also name one member.
+            Some(members) => {
+                members.peers.len().max(members.cluster_size as usize) == 1
+                    && server.is_none_or(|me| members.peers.iter().all(|peer| *peer == me))
+            }
+            None => assignments.replicas(group) == Some(1),
+        };
+        if is_only || group.is_set_aside() {
             kept.insert(*number);
         }
     }

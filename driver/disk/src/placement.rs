@@ -53,11 +53,6 @@ pub(crate) fn snapshot_index(group: &Group) -> u64 {
     group.snapshot.as_ref().map_or(0, |(index, _)| *index)
 }
 
-/// The number of members at the end of a group's log, if its readable data says so.
-pub(crate) fn members(reader: &mut Reader, group: &Group) -> Result<Option<usize>, Failure> {
-    Ok(peer_state(reader, group)?.map(|state| state.peers.len().max(state.cluster_size as usize)))
-}
-
 /// The members at the end of a group's log, if its readable data names them.
 pub(crate) fn peer_state(reader: &mut Reader, group: &Group) -> Result<Option<PeerState>, Failure> {
     let decode = |bytes: &Bytes| PeerState::decode(bytes, &Limits::default()).ok();

@@ -8,6 +8,7 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use jetwake::ids::PeerId;
 use jetwake::internals::Random;
 use rustix::io::Errno;
 
@@ -61,6 +62,7 @@ pub(crate) struct Files {
     /// Whether another program takes all free space, at once.
     pub(crate) is_crowded: bool,
     pub(crate) cipher: Option<Cipher>,
+    pub(crate) server: Option<PeerId>,
     /// The result of [`Volume::sector`], if it is not [`SECTOR`].
     pub(crate) sector: Option<usize>,
     /// A file and a page of it that cannot be read, nor written except as a whole, which ends that.
@@ -196,6 +198,10 @@ impl Simulated {
 }
 
 impl Volume for Simulated {
+    fn server(&self) -> Option<PeerId> {
+        self.files().server
+    }
+
     fn path(&self) -> &Path {
         Path::new("simulated")
     }

@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 use jetwake::command::Command;
 use jetwake::event::{Event, Opened};
-use jetwake::ids::{GroupId, GroupName};
+use jetwake::ids::{GroupId, GroupName, PeerId};
 use jetwake::internals::Random;
 use jetwake::memory::MemoryDisk;
 use rustix::io::Errno;
@@ -46,11 +46,12 @@ impl SimulatedDisk {
         contents: &BTreeMap<String, Vec<u8>>,
         segment: u64,
         seed: u64,
+        server: PeerId,
         groups: &[GroupName],
     ) -> Result<(Self, Vec<Opened>), DiskError> {
         let mut files = Files::default();
         contents.iter().for_each(|(name, bytes)| files.put(name, bytes.clone()));
-        (files.random, files.sector) = (seed, Some(PAGE as usize));
+        (files.random, files.sector, files.server) = (seed, Some(PAGE as usize), Some(server));
         let volume = Simulated::new(files);
         let ((job, jobs), (event, events)) = (channel(), channel());
         let (page_jobs, of_bypass) = (job.clone(), job.clone());

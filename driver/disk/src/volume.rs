@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use jetwake::ids::PeerId;
 use rustix::process::{Resource, getrlimit};
 
 use crate::codec::Cipher;
@@ -46,6 +47,8 @@ pub(crate) trait Volume: Send + Sync {
     fn random(&self) -> u64;
     /// The cipher for everything that is written, if the directory is encrypted.
     fn cipher(&self) -> Option<Cipher>;
+    /// The server that the files belong to, if that is known.
+    fn server(&self) -> Option<PeerId>;
     /// The unit in which the disk loses data, in bytes. It is part of the format.
     fn sector(&self) -> usize {
         PAGE as usize
@@ -185,6 +188,10 @@ impl Directory {
 }
 
 impl Volume for Directory {
+    fn server(&self) -> Option<PeerId> {
+        crate::data_dir::owner(&self.path).map(|name| PeerId::from_name(&name))
+    }
+
     fn max_open_segments(&self) -> usize {
         // Both caches together leave most of a low limit on open files to the clients.
         let share = getrlimit(Resource::Nofile).current.map_or(u64::MAX, |limit| limit / 32);

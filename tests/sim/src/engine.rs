@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use jetwake::command::Command;
 use jetwake::event::{Event, Opened};
-use jetwake::ids::GroupName;
+use jetwake::ids::{GroupName, PeerId};
 
 use crate::dice::Dice;
 
@@ -32,8 +32,8 @@ pub type Files = BTreeMap<String, Vec<u8>>;
 /// A started engine, and the contents of each configured group.
 pub type Started = (Box<dyn Engine>, Vec<Opened>);
 
-/// Starts an engine on a copy of these files, with a seed and the configured groups.
-pub type StartEngine = fn(&Files, u64, &[GroupName]) -> Result<Started, String>;
+/// Starts an engine on a copy of these files, with a seed, its server and the configured groups.
+pub type StartEngine = fn(&Files, u64, PeerId, &[GroupName]) -> Result<Started, String>;
 
 /// A running storage engine without threads or a clock. It must be deterministic.
 pub trait Engine {

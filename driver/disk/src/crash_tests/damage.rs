@@ -271,11 +271,19 @@ fn on_a_server_with_peers_only_a_group_with_one_member_keeps_what_follows_lost_c
         let (whole, name) = (rig.volume.files().clone(), segment::name(2));
         let mut bytes = file(&whole, &name);
         bytes[..512].fill(0);
-        let found = Rig::start(with(&whole, &name, bytes)).contents();
+        let found = Rig::start(with(&whole, &name, bytes.clone())).contents();
         let last = |group: &Contents| group.messages.keys().next_back().copied();
         let kept = [0, 1, 2].map(|at| last(&found[at]) == last(&workload.result()[at]));
         assert_eq!(kept, [true, false, true]);
         assert!(matches!(found[0].opened.damage[..], [Damaged::Vote(_)]));
         assert!(matches!(found[1].opened.damage[..], [Damaged::Vote(_), Damaged::Log(_)]));
+        // The second server is only a learner of the first group, and has left the third.
+        for (server, is_kept) in [(peers[0], true), (peers[1], false)] {
+            let mut files = with(&whole, &name, bytes.clone());
+            files.server = Some(server);
+            let found = Rig::start(files).contents();
+            let kept = [0, 2].map(|at| last(&found[at]) == last(&workload.result()[at]));
+            assert_eq!(kept, [is_kept; 2]);
+        }
     }
 }

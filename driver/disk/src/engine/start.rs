@@ -75,7 +75,7 @@ impl Engine {
                 let mut state = index.state;
                 if let Some(before) = before_gap.filter(|_| !alone) {
                     let mut reader = Reader::new(volume.clone(), state.seed);
-                    let kept = rewind_replicated(&mut state, before, &mut reader);
+                    let kept = rewind_replicated(&mut state, before, &mut reader, volume.server());
                     let kept = kept.map_err(into_error)?;
                     continued.retain(|group| kept.contains(group));
                 }

@@ -113,10 +113,11 @@ impl Cluster {
     pub(super) fn start_engine(&mut self, machine: Machine) {
         let Some(Engines { start, volumes, .. }) = self.engines() else { return };
         let Volume { files, seed, free, .. } = &volumes[machine.0];
-        let (mut engine, opened) = match start(files, *seed, &self.configured()) {
-            Ok(started) => started,
-            Err(what) => return self.violate(STARTS, format!("{machine}: {what}")),
-        };
+        let (mut engine, opened) =
+            match start(files, *seed, self.peers[machine.0], &self.configured()) {
+                Ok(started) => started,
+                Err(what) => return self.violate(STARTS, format!("{machine}: {what}")),
+            };
         engine.leave_free(*free);
         for (group, opened) in (0..).map(GroupId).zip(opened) {
             self.disks[machine.0].begin(group);
@@ -270,7 +271,7 @@ impl Cluster {
     ) -> Result<Vec<(GroupId, Recovered)>, String> {
         let Some(Engines { start, volumes, .. }) = self.engines() else { return Ok(Vec::new()) };
         let (volume, names) = (&volumes[machine.0], self.configured());
-        let (mut engine, opened) = start(files, volume.seed, &names)?;
+        let (mut engine, opened) = start(files, volume.seed, self.peers[machine.0], &names)?;
         let mut groups: Vec<_> = (0..).map(GroupId).zip(names).zip(opened).collect();
         for (&group, (name, storage)) in &volume.assigned {
             engine.execute(Command::OpenGroup { group, name: name.clone(), storage: *storage });

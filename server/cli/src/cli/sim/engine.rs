@@ -2,15 +2,20 @@
 
 use jetwake::command::Command;
 use jetwake::event::Event;
-use jetwake::ids::GroupName;
+use jetwake::ids::{GroupName, PeerId};
 use jetwake_disk::internals::simulation::SimulatedDisk;
 use jetwake_sim::internals::engine::{Engine, Files, Started};
 
 struct Segments(SimulatedDisk);
 
 /// Starts the engine with segments of 4 to 64 KiB, so that a short run fills and reclaims many.
-pub(super) fn start(files: &Files, seed: u64, groups: &[GroupName]) -> Result<Started, String> {
-    let started = SimulatedDisk::start(files, 4096 << (seed % 5), seed, groups);
+pub(super) fn start(
+    files: &Files,
+    seed: u64,
+    server: PeerId,
+    groups: &[GroupName],
+) -> Result<Started, String> {
+    let started = SimulatedDisk::start(files, 4096 << (seed % 5), seed, server, groups);
     let (disk, opened) = started.map_err(|error| error.to_string())?;
     Ok((Box::new(Segments(disk)), opened))
 }
