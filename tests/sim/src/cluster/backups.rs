@@ -12,8 +12,9 @@ use crate::records;
 use crate::store::Store;
 
 const RULE: &str = "a backup is a state that its stream has had";
-/// The number of pinned states with which a backup is compared. The client awaits one backup at a time.
-const REMEMBERED: usize = 16;
+/// The number of pinned states with which a backup is compared. One from a server whose disk has hung
+/// arrives after many later ones.
+const REMEMBERED: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct Pins {
