@@ -213,8 +213,8 @@ fn an_operator_keeps_the_history_of_a_server_that_a_rescue_has_left_out() {
     );
     assert_contains(list.printed(), "only the history on n3 has, up to sequence 2");
     operator
-        .shell(0, "jetwake rescue --server $NATS_URL --keep n1")
-        .fails(1, "no replica that waits");
+        .shell(0, "jetwake rescue --server $NATS_URL --keep n9")
+        .fails(1, "has no replica of a listed group");
     operator.shell(0, "jetwake rescue --server $NATS_URL --keep n3").succeeds();
     let get = "jetwake get ORDERS --count 0 --format payload";
     wait_for("the chosen history", || {
