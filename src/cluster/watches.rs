@@ -108,7 +108,7 @@ impl Restart {
         Self::Since(consumer.created.unix_nanos().unwrap_or(0).saturating_sub(CLOCK_MARGIN))
     }
 
-    /// Whether the watch may have been created after the `last` message of a replica. If that replica
+    /// Whether the consumer may have been created after the `last` message of a replica. If that replica
     /// merely lags, it must catch up first, or the client would get older messages.
     pub(crate) fn may_follow(self, last: Sequence) -> bool {
         match self {

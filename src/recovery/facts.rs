@@ -299,7 +299,8 @@ impl<'a> Facts<'a> {
             && self.disk.last_index > Index::ZERO
     }
 
-    /// Whether both this replica's log and the meta group's may have lost the addition of other members.
+    /// Whether both this replica's log and the meta group's may have lost the addition of other members,
+    /// or a consumer's move to them.
     pub(crate) fn may_have_grown(&self) -> bool {
         !self.disk.is_intact
             && !self.disk.is_survivor

@@ -35,7 +35,7 @@ pub(crate) enum Step {
     Keep { ticket: u64 },
     /// The sender's history rivals the one that the recipient serves in this term, so the recipient stops.
     Contest { group: String, term: Term },
-    /// An operator has chosen this server's history for the groups in that response.
+    /// An operator has chosen the history on the server `to` for the groups in that response.
     Yield { ticket: u64, to: PeerId },
 }
 
