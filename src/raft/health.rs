@@ -116,9 +116,9 @@ impl fmt::Display for Health {
             Self::Aside(why) => write!(f, "halted: {why}"),
             Self::Impaired(waits) => write!(f, "impaired: {waits}"),
             Self::New(waits) => write!(f, "joining: {waits}"),
-            Self::NotAMember => {
-                f.write_str("not a member of this group: was the server renamed, or removed? `jetwake peer add` adds it")
-            }
+            Self::NotAMember => f.write_str(
+                "not a member of this group: was the server renamed, removed, or never added? `jetwake peer add` adds it",
+            ),
             Self::NoLeader { silent } => write!(f, "no leader for {}", Span(*silent)),
             Self::LeaderSilent { silent } => {
                 write!(f, "no contact with the leader for {}", Span(*silent))

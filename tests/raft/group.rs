@@ -102,7 +102,7 @@ fn a_removed_member_reports_it_when_there_is_no_leader() {
     };
     assert_eq!(told(&MEMBERS, false), Health::NotAMember);
     assert!(matches!(told(&MEMBERS, true), Health::NoLeader { .. }), "it only listens");
-    assert!(matches!(told(&["n2", "n3"], false), Health::NoLeader { .. }), "it waits to be added");
+    assert_eq!(told(&["n2", "n3"], false), Health::NotAMember, "no leader is adding it");
 }
 
 /// Fails if a newly added server reports lost votes.

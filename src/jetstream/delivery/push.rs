@@ -54,6 +54,10 @@ struct Flow {
     request: Option<(String, u64)>,
 }
 
+fn max_ack_pending(turn: &Turn<'_>) -> usize {
+    turn.consumer.max_ack_pending(turn.context.limits)
+}
+
 impl Push {
     /// Returns `None` for a pull consumer. `names` follows `$JS.FC.` in flow control requests.
     pub(super) fn new(config: &ConsumerConfig, names: &str) -> Option<Self> {
@@ -137,23 +141,44 @@ impl Push {
         }
         if let Some(flow) = self.flow.as_mut().filter(|_| self.has_client) {
             flow.unconfirmed += size;
-            let is_late = flow.acknowledges && self.heartbeat > Some(END_OF_BURST);
-            self.burst_ends = is_late.then(|| self.last_sent + END_OF_BURST);
+            self.await_end_of_burst(turn.context.now);
         }
-        self.request_flow(turn, outgoing, false);
+        self.request_flow(turn, outgoing, Some(max_ack_pending(turn)));
     }
 
-    /// Asks the client to respond when it gets this far, if half of the window is used. If the
-    /// response acknowledges, then also at `max_ack_pending`, and for any pending message when `idle`.
-    pub(super) fn request_flow(
+    fn await_end_of_burst(&mut self, now: Time) {
+        let acknowledges = self.flow.as_ref().is_some_and(|flow| flow.acknowledges);
+        let is_late = acknowledges && self.heartbeat > Some(END_OF_BURST);
+        self.burst_ends = is_late.then(|| now + END_OF_BURST);
+    }
+
+    /// Follows a response with the next request, if the consumer is still at a limit.
+    ///
+    /// A response that has acknowledged nothing is requested again only after a pause. A source on this server
+    /// responds at once, and the two would never let a commit make room for the acknowledgement.
+    pub(super) fn renew_flow(
         &mut self,
         turn: &mut Turn<'_>,
         outgoing: &mut Outgoing,
-        idle: bool,
+        has_acknowledged: bool,
+    ) {
+        if !has_acknowledged {
+            self.await_end_of_burst(turn.context.now);
+        }
+        self.request_flow(turn, outgoing, has_acknowledged.then(|| max_ack_pending(turn)));
+    }
+
+    /// Asks the client to respond when it gets this far, if half of the window is used. If the
+    /// response acknowledges, then also with `enough` pending messages.
+    fn request_flow(
+        &mut self,
+        turn: &mut Turn<'_>,
+        outgoing: &mut Outgoing,
+        enough: Option<usize>,
     ) {
         let Some(flow) = self.flow.as_mut().filter(|flow| flow.request.is_none()) else { return };
-        let enough = if idle { 1 } else { turn.consumer.max_ack_pending(turn.context.limits) };
-        let needs_ack = flow.acknowledges && turn.consumer.projected().pending.len() >= enough;
+        let pending = turn.consumer.projected().pending.len();
+        let needs_ack = flow.acknowledges && enough.is_some_and(|enough| pending >= enough);
         if needs_ack || flow.unconfirmed > flow.window / 2 {
             let reply = format!("{}.{:08x}", flow.prefix, turn.context.random.bits() >> 32);
             let request = status(self.subject.clone(), "100 FlowControl Request");
@@ -180,7 +205,7 @@ impl Push {
     ) {
         let now = turn.context.now;
         if self.burst_ends.take_if(|due| *due <= now).is_some() && self.has_client {
-            self.request_flow(turn, outgoing, true);
+            self.request_flow(turn, outgoing, Some(1));
         }
         if self.next_heartbeat().is_none_or(|due| due > now) {
             return;
@@ -191,6 +216,6 @@ impl Push {
             text = format!("{text}\r\nNats-Consumer-Stalled: {reply}");
         }
         outgoing.status(self.subject.clone(), &text);
-        self.request_flow(turn, outgoing, true);
+        self.request_flow(turn, outgoing, Some(1));
     }
 }

@@ -154,6 +154,7 @@ impl Dispatcher {
     fn confirm_flow(&mut self, turn: &mut Turn<'_>, response: &ClientMessage) {
         let Some(push) = &mut self.push else { return };
         let last = header_number(&response.header, "Nats-Last-Stream");
+        let pending = turn.consumer.projected().pending.len();
         if push.confirm(&response.subject)
             && let Some(last) = last.map(Sequence::new)
             && turn.has_room()
@@ -161,8 +162,8 @@ impl Dispatcher {
             self.acks.acknowledge(turn, last);
             self.last_ack = Some(turn.context.wall_time());
         }
-        // One large message may have filled the new window too.
-        push.request_flow(turn, &mut self.outgoing, false);
+        let has_acknowledged = turn.consumer.projected().pending.len() < pending;
+        push.renew_flow(turn, &mut self.outgoing, has_acknowledged);
     }
 
     /// Delivers the unacknowledged messages again, if a mirror or source has renewed its request.

@@ -231,6 +231,25 @@ fn ack_and_flow_control_subjects_can_name_the_account() {
     assert_eq!(servers.js("CONSUMER.INFO.O.C", "")["num_ack_pending"], 0);
 }
 
+/// A source on the consumer's own server responds at once, so the two would never let time pass.
+#[test]
+fn a_response_to_flow_control_that_acknowledges_nothing_is_requested_again_only_later() {
+    let mut servers = with_work_queue("a a a");
+    servers.listen("to.copy", "");
+    add_consumer(&mut servers, "flow_control");
+    let requests = |servers: &mut Servers, millis| {
+        servers.wait(Duration::from_millis(millis));
+        let replies = servers.received("to.copy").into_iter().map(|one| text(&one.reply));
+        Vec::from_iter(replies.filter(|reply| reply.starts_with("$JS.FC.")))
+    };
+    let first = requests(&mut servers, 100).pop().expect("a request");
+    servers.client_send(&first, "", "NATS/1.0\r\nNats-Last-Stream: 0\r\n\r\n", "");
+    assert!(requests(&mut servers, 100).iter().all(|it| *it == first));
+    let second = requests(&mut servers, 1000).pop().expect("another request");
+    servers.client_send(&second, "", "NATS/1.0\r\nNats-Last-Stream: 2\r\n\r\n", "");
+    assert_eq!(listing(&mut servers, "O"), "3:o.a");
+}
+
 /// Each batch has a subject of its own, and each message its number as a subject token.
 #[test]
 fn fast_batches_reach_a_durable_source_once_and_in_order_whatever_crashes() {
