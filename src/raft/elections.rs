@@ -51,11 +51,13 @@ impl Raft {
     }
 
     /// The elections for a snapshot in chunks. It is sent as it is on the disk, so each member must be able to read it.
+    /// A silent member counts as able if the group has been founded, or has had a snapshot, with elections.
     pub(super) fn elections_for_chunks(&self, context: &Context<'_>, index: Index) -> Elections {
-        let is_readable = self.others().iter().all(|peer| {
-            let is_upgraded = context.common.fitness.is_upgraded(*peer);
-            is_upgraded.unwrap_or_else(|| !self.compacted_elections().is_empty())
-        });
+        let is_founding = |it: Election| it.id != 0 && it.first == Index::ZERO.next();
+        let has_listed =
+            self.log.elections().any(is_founding) || !self.compacted_elections().is_empty();
+        let can_read = |peer| context.common.fitness.is_upgraded(peer).unwrap_or(has_listed);
+        let is_readable = self.others().iter().copied().all(can_read);
         if is_readable { self.elections_through(index) } else { Elections::default() }
     }
 

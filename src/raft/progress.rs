@@ -24,6 +24,8 @@ pub(crate) struct Progress {
     pub(super) counts_from: Index,
     /// The index of the last snapshot sent to the follower.
     pub(super) snapshot: Index,
+    /// The number of catchups that have begun with a snapshot.
+    pub(super) snapshots_sent: u8,
     /// The last record, of any term, that the follower reported.
     pub(super) known: Index,
     /// The last round of linearizable reads that the follower acknowledged in this leadership.

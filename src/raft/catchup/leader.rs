@@ -31,6 +31,8 @@ use crate::wire::{AppendEntry, AppendEntryBuilder, Elections, EntryKind, Snapsho
 
 /// The window, in bytes, for a follower that has not reported progress yet.
 const FIRST_WINDOW: u64 = 32 << 10;
+/// The snapshots with a list of elections that a follower gets while its release is unknown.
+const OFFERS_OF_ELECTIONS: u8 = 3;
 
 /// The catchup of one follower.
 #[derive(Debug)]
@@ -181,6 +183,7 @@ impl CatchupSender<'_, '_> {
             // If a snapshot is being written, that is the one that a load would read.
             let snapshot = self.snapshots.newest()?;
             next = snapshot.position.index.next();
+            self.progress.snapshots_sent = self.progress.snapshots_sent.saturating_add(1);
             match &snapshot.body {
                 Body::InMemory(data)
                     if subject::takes_parts(&inbox)
@@ -276,6 +279,14 @@ impl CatchupSender<'_, '_> {
             && (data.len() + peer_state.len()) as u64 > self.env.max_inline_data()
     }
 
+    /// Whether the follower can read a list of elections. No pulse tells a learner's release, and without the list
+    /// it could not prove its history. Release 0.4.0 drops a snapshot with one, and asks again.
+    fn takes_elections(&self) -> bool {
+        let Progress { is_jetwake, snapshots_sent, .. } = *self.progress;
+        let is_upgraded = self.env.fitness.is_upgraded(self.peer);
+        is_upgraded.unwrap_or(is_jetwake && snapshots_sent <= OFFERS_OF_ELECTIONS)
+    }
+
     /// Encodes a snapshot as one message, as nats-server does. That cannot read message ids. A follower
     /// of release 0.4.0 can, but takes no chunks of a stream's snapshot.
     fn encode(&self, InlineSnapshot { position, peer_state, data }: &InlineSnapshot) -> Bytes {
@@ -283,8 +294,8 @@ impl CatchupSender<'_, '_> {
         let lacks_ids = self.snapshots.form.has_ids() && !self.env.view.has_only_jetwake_members
             || self.ids_exceed_message(data, peer_state);
         let data = if lacks_ids { &ConfigureStream::without_message_ids(data) } else { data };
-        let takes_elections = self.env.fitness.is_upgraded(self.peer) == Some(true);
-        let peer_state = if takes_elections { peer_state } else { Elections::split(peer_state).0 };
+        let peer_state =
+            if self.takes_elections() { peer_state } else { Elections::split(peer_state).0 };
         let entries = [(EntryKind::Snapshot, &data[..]), (EntryKind::PeerState, peer_state)];
         let builder = append_entry_of(&entries);
         builder.finish(me, term, log.commit(), position.term, position.index, Term::ZERO)

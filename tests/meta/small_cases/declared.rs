@@ -255,6 +255,24 @@ fn a_replica_that_has_installed_a_snapshot_proves_the_history_before_it() {
     servers.recovers(5);
 }
 
+/// The leader has no pulses of a learner, which would tell its release.
+#[test]
+fn a_member_that_was_added_with_a_snapshot_proves_its_history() {
+    for shape in [Shape::Configured, Shape::Plain] {
+        let mut servers = Servers::of_shape(shape, 2);
+        servers.servers.iter_mut().for_each(|it| it.config.groups[0].members.truncate(1));
+        (0..2).for_each(|at| servers.start(at));
+        servers.serve().unwrap();
+        servers.compact_all();
+        servers.ask(0, GroupId(0), Request::AddPeer { peer: servers.peer(1) });
+        servers.wait(SECOND * 10);
+        servers.serve().unwrap();
+        let snapshots = servers.stop_all();
+        (0..2).for_each(|at| servers.start_declared(at, snapshots[at].clone()));
+        servers.recovers(2);
+    }
+}
+
 /// Runs two histories from the same disks, each with this many elections and one message after each. Returns
 /// the stopped servers, and the disks of the abandoned history. No generation shows the difference.
 fn with_abandoned_history(abandoned: usize, current: usize) -> (Servers, Vec<MemoryDisk>) {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use jetwake::command::{CheckpointUpdate, Report};
 use jetwake::event::{CheckpointStep, Damaged, StateMachineEvent};
+use jetwake::ids::ByteCount;
 use jetwake::ids::Index;
 use jetwake_sim::internals::lone::{Applied, Lone};
 
@@ -149,17 +150,40 @@ fn a_leader_reads_its_large_snapshot_for_a_follower() {
     assert_eq!(node.news(), Vec::<CheckpointUpdate>::new());
 }
 
-/// No peer has shown its release, and a leader leaves the list out for one that cannot read it.
-#[test]
-fn a_small_checkpoint_lists_its_elections_although_the_other_members_are_silent() {
-    let mut node = crate::common::member();
+/// A leader of a new group with a checkpoint of this state. No peer has shown its release.
+fn with_silent_members(state: Bytes) -> Lone {
+    let mut node = crate::common::member_with(|limits| limits.snapshot_part = ByteCount::new(64));
     node.elect(&["n2"]);
     node.acknowledge("n2", node.status().term.get(), 1);
     node.propose("a");
     node.acknowledge("n2", node.status().term.get(), 2);
     let id = crate::large_snapshots::begin(&mut node);
-    node.checkpoint(CheckpointStep::Write { id, part: Bytes::from("state") });
+    node.checkpoint(CheckpointStep::Write { id, part: state });
     node.checkpoint(CheckpointStep::Finish(id));
-    let file = &node.disk.durable_log().snapshot().expect("a snapshot").file;
-    assert_eq!(file[20..25], [0xFF, 0xFF, 0xFF, 0xFF, 1]);
+    node
+}
+
+const ONE_ELECTION: [u8; 5] = [0xFF, 0xFF, 0xFF, 0xFF, 1];
+
+#[test]
+fn a_checkpoint_lists_its_elections_although_the_other_members_are_silent() {
+    for size in [5, 500] {
+        let node = with_silent_members(vec![0; size].into());
+        let file = &node.disk.durable_log().snapshot().expect("a snapshot").file;
+        assert!(file.array_windows().any(|it| *it == ONE_ELECTION), "{size}");
+    }
+}
+
+/// Release 0.4.0 drops a snapshot with the list, and asks again.
+#[test]
+fn a_follower_of_an_unknown_release_gets_no_elections_once_it_has_passed_over_three_lists() {
+    let mut node = with_silent_members("state".into());
+    let lists = [1, 2, 3, 4].map(|number| {
+        node.appends();
+        node.ask_catchup("n3", (0, 0), &format!("$NRG.CR.abcdefg{number}.P").into());
+        let sent = node.appends();
+        let peer_state = sent[0].entries.iter().nth(1).expect("a peer state");
+        peer_state.data.starts_with(&ONE_ELECTION)
+    });
+    assert_eq!(lists, [true, true, true, false]);
 }
