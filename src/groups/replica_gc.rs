@@ -12,7 +12,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::Groups;
-use super::recovery::{Superseded, facts};
+use super::recovery::{Superseded, facts, surroundings};
 use crate::command::Command;
 use crate::ids::{GroupId, GroupName, PeerId};
 use crate::internal::sorted::{SortedMap, SortedSet};
@@ -63,6 +63,11 @@ impl Groups {
         let decide = |(id, at): (&GroupId, &Position)| {
             let fate = match self.group_at(*id) {
                 Some(group) if group.member.raft.may_be_needed(*at) => Fate::Wait,
+                Some(group)
+                    if group.member.doubts_removal(&surroundings(group), &self.common.cluster) =>
+                {
+                    Fate::Wait
+                }
                 Some(group) => {
                     fate_of_removed(&facts(group, &self.common.cluster), Incarnation::of(at.term))
                 }

@@ -60,7 +60,9 @@ pub(crate) fn decide(phase: Phase, facts: &Facts<'_>, found: &Findings<'_>) -> O
         false => found.leaderless_for >= timers.lost_quorum,
     };
     let is_informed = (facts.assignment.is_none() || facts.cluster.knows_assignments)
-        && !found.any(|it| it.condition == Condition::AwaitsMetaGroup);
+        && !found.any(|it| it.condition == Condition::AwaitsMetaGroup)
+        && !facts.may_be_needed_again()
+        && (verdict.remedy != Some(Remedy::Restore) || has_asked_holders(facts, found));
     // A replica does not call an operator while the group helps itself.
     let quietly = |action| Some(Decision { action, is_stuck: phase == Phase::Stuck, verdict });
 
@@ -83,6 +85,12 @@ pub(crate) fn decide(phase: Phase, facts: &Facts<'_>, found: &Findings<'_>) -> O
         _ => Action::Wait,
     };
     Some(Decision { action, is_stuck: is_overdue, verdict })
+}
+
+/// Whether the servers that may have a replica without an assignment have responded, or have had time to.
+fn has_asked_holders(facts: &Facts<'_>, found: &Findings<'_>) -> bool {
+    facts.forgotten_holders().all(|server| found.replicas.contains_key(&server))
+        || found.leaderless_for >= found.timers.lost_quorum
 }
 
 /// Whether no operator could do better than a rescue.
@@ -185,10 +193,13 @@ pub(crate) fn needs_outsider(facts: &Facts<'_>, found: &Findings<'_>) -> bool {
 }
 
 /// Whether an only replica starts a new incarnation without a census. Otherwise its records would mix
-/// with those of another data directory, or of members that are assigned again.
+/// with those of another data directory, or of members that are assigned again. A declared stream does take
+/// a census, because those members may have more.
 #[inline]
 pub(crate) fn rescues_itself(facts: &Facts<'_>) -> bool {
-    facts.cluster.knows_assignments && (facts.is_overtaken() || facts.may_have_grown())
+    let awaits_holders = facts.disk.is_declared && facts.kind == Kind::Stream;
+    facts.cluster.knows_assignments
+        && (facts.is_overtaken() || facts.may_have_grown() && !awaits_holders)
 }
 
 /// The start of a new incarnation.
@@ -304,12 +315,12 @@ pub(crate) fn meet(facts: &Facts<'_>, own: &Replica, other: &Replica) -> Encount
     if incarnation <= own_incarnation || facts.disk.is_opening {
         return if other.has_leader { Encounter::Ignore } else { Encounter::Apply };
     }
-    // Without a leader, a replica that is impaired or in a catchup may need this one's messages.
+    // A replica that is impaired or in a catchup may need this one's messages, whichever leader it remembers.
     let is_whole =
         other.condition == Condition::Intact && !other.stream.is_some_and(|it| it.catches_up);
-    let has_state = other.exists()
-        && other.last_index >= incarnation.first_index()
-        && (other.has_leader || is_whole);
+    // A declared replica counts in the census of a history that has no leader.
+    let has_state = other.last_index >= incarnation.first_index()
+        && (other.serves() || is_whole && !facts.disk.is_declared);
     if has_state && may_yield && !facts.may_be_only_consumer() {
         Encounter::SetAside(incarnation)
     } else if !may_yield && serves_alone(own, other) {

@@ -233,6 +233,16 @@ impl<'a> Facts<'a> {
         servers.filter(move |server| is_possible && !self.cluster.removed.contains(server))
     }
 
+    /// Whether this replica of a stream in files was removed before the meta group's rescue. The remaining
+    /// members may have gone back with the meta group, to before their last messages.
+    pub(crate) fn may_be_needed_again(&self) -> bool {
+        self.may_be_outdated()
+            && !self.policy.in_memory
+            && self.disk.has_records
+            && !self.cluster.removed.contains(&self.me)
+            && self.assignment.is_some_and(|it| !it.servers.contains(&self.me))
+    }
+
     /// Whether this is the intact and only member of a stream in files.
     fn is_lone_stream(&self) -> bool {
         let is_lone = self.disk.is_alone && self.disk.is_intact;

@@ -12,12 +12,13 @@ use super::{Action, Surroundings, send};
 use crate::command::LogChange;
 use crate::event::RecoveryStatus;
 use crate::ids::{GroupId, Index, PeerId};
+use crate::internal::cluster_facts::ClusterFacts;
 use crate::internal::context::Context;
 use crate::raft::{Health, Mandate, Raft, Rescue};
 use crate::recovery::decide::rescues_itself;
 use crate::recovery::{Company, Incarnation, Phase, Policy};
 use crate::time::Time;
-use crate::wire::control::recovery::{Condition, Step};
+use crate::wire::control::recovery::{Condition, Replica, Step};
 
 /// One member of one group. It knows no state machine: its owner shows it its [`Surroundings`], and
 /// performs its [`Action`]s.
@@ -103,6 +104,19 @@ impl Member {
         let mut replicas = self.census().into_iter().flat_map(|census| census.replicas.values());
         self.raft.leader().is_none()
             && replicas.any(|other| other.has_leader && !other.members.contains(&self.raft.me()))
+    }
+
+    /// Whether a removed replica must stay until it meets a leader that has gone on from its history, or
+    /// until a census has it assigned again.
+    pub(crate) fn doubts_removal(&self, around: &Surroundings<'_>, cluster: &ClusterFacts) -> bool {
+        let own = Incarnation::of(self.raft.term());
+        // A replica that meets a later incarnation yields to it, or is in conflict.
+        let confirms = |it: &Replica| {
+            it.serves() && (Incarnation::of(it.term) <= own || !self.raft.is_intact())
+        };
+        !around.had_leader
+            && self.facts(around, cluster).may_be_needed_again()
+            && !self.census().is_some_and(|census| census.replicas.values().any(confirms))
     }
 
     /// Adds to Raft's health that an operator is needed.
@@ -214,7 +228,12 @@ impl Member {
 
         let persists = self.census().is_some_and(|census| census.persists(context.now));
         // A member that was added at run time may have lost the record of that.
-        let may_be_member = || self.takes_part(around) || !self.raft.is_intact();
+        let may_be_member = || {
+            self.takes_part(around)
+                || !self.raft.is_intact()
+                || !around.had_leader
+                    && self.facts(around, &context.common.cluster).may_be_needed_again()
+        };
         let needs_leader =
             || self.raft.leader().is_none() && !self.raft.is_opening() && may_be_member();
         if !persists && !needs_leader() {

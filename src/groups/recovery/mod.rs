@@ -176,13 +176,16 @@ fn answer_poll(groups: &mut Groups, sender: PeerId, poll: Poll) {
     let awaits_meta =
         poll.assigned && groups.meta.is_some() && !groups.common.cluster.knows_assignments;
     let is_unopened = poll.assigned && !awaits_meta && named(groups, &poll.group).is_none();
-    let may_open = is_unopened && unassigned::claim(groups, &poll.group);
+    let is_claimed = match is_unopened {
+        true => unassigned::claim(groups, &poll.group),
+        false => !awaits_meta && unassigned::claim_removed(groups, &poll.group),
+    };
     let replica = match named(groups, &poll.group) {
+        _ if is_claimed => Replica { condition: Condition::Busy, ..Replica::default() },
         Some(group) if !(awaits_meta && group.member.raft.is_opening()) => group
             .member
             .describe_to(&surroundings(group), sender, groups.now, &groups.config.timers),
         _ if awaits_meta => Replica { condition: Condition::AwaitsMetaGroup, ..Replica::default() },
-        _ if may_open => Replica { condition: Condition::Busy, ..Replica::default() },
         _ => Replica { condition: Condition::NoReplica, ..Replica::default() },
     };
     if let Some(id) = find(groups, &poll.group) {

@@ -1,12 +1,15 @@
-//! Brings back a stream's replica whose assignment a rescued meta group has lost.
+//! Brings back a stream's replica whose assignment a rescued meta group has lost, or whose removal a restore may have
+//! made wrong.
 //!
 //! A poll shows that the stream has no leader. The server then asks the meta leader to assign it again, as a
 //! server that is leaving. Its replica thus counts in the census, and is erased only once the stream has moved.
 
+use super::{named, surroundings};
 use crate::exchange::ToCoordinator;
 use crate::groups::Groups;
-use crate::ids::GroupName;
-use crate::wire::StreamChange;
+use crate::groups::group::Group;
+use crate::ids::{GroupName, PeerId};
+use crate::wire::{RaftGroup, StreamChange};
 
 /// Handles a poll for an assigned group that is not open here. Returns whether this server may be about to
 /// open a replica of it.
@@ -18,12 +21,26 @@ pub(super) fn claim(groups: &mut Groups, name: &str) -> bool {
     if !groups.copies.has_unassigned(&group) {
         return groups.copies.is_expired();
     }
+    request_assignment(groups, name, |group, me| !group.may_be_on(me))
+}
+
+/// Handles a poll for an open group. Returns whether its replica here was removed, and is about to be assigned again.
+pub(super) fn claim_removed(groups: &mut Groups, name: &str) -> bool {
+    let is_in_doubt =
+        |it: &Group| it.member.doubts_removal(&surroundings(it), &groups.common.cluster);
+    named(groups, name).is_some_and(is_in_doubt)
+        && request_assignment(groups, name, |group, me| !group.peers.contains(&me))
+}
+
+fn request_assignment(
+    groups: &mut Groups,
+    name: &str,
+    lacks: fn(&RaftGroup, PeerId) -> bool,
+) -> bool {
     let streams = groups.assignments().into_iter().flat_map(|all| all.streams());
     let found = streams.map(|(_, stream)| stream).find(|it| it.assignment.group.name == name);
-    let Some(stream) = found.filter(|it| it.offline().is_none()) else { return false };
-    if stream.assignment.group.may_be_on(groups.me) {
-        return false;
-    }
+    let found = found.filter(|it| it.offline().is_none() && lacks(&it.assignment.group, groups.me));
+    let Some(stream) = found else { return false };
     // Applying this report changes nothing. The meta leader then proposes the update.
     let mut report = stream.assignment.clone();
     report.group.peers.insert(0, groups.me);

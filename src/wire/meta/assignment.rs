@@ -202,7 +202,7 @@ impl StreamAssignment {
         let (own, other) = (&self.group, &other.group);
         let (first, rest) = own.peers.split_first()?;
         let is_same = (&own.name, own.resizes, rest) == (&other.name, other.resizes, &other.peers);
-        (is_same && !other.may_be_on(*first)).then_some(*first)
+        (is_same && !other.peers.contains(first)).then_some(*first)
     }
 
     /// Decodes an assignment, update, removal or completed resize, including its op byte. Use

@@ -326,3 +326,94 @@ fn snapshots_of_two_histories_wait_although_their_terms_and_indexes_fit() {
         assert_waits(&mut servers);
     }
 }
+
+impl Servers {
+    /// Requires that the only replica has all acknowledged messages, without an operator.
+    #[track_caller]
+    fn has_all_on_one(&mut self) {
+        self.wait(SECOND * 120);
+        assert!(self.healths().iter().all(Health::is_healthy), "{:?}", self.healths());
+        let replicas = Vec::from_iter((0..self.count()).filter_map(|at| self.messages(at)));
+        let [messages] = &replicas[..] else { panic!("{replicas:?}") };
+        assert!(self.acked.iter().all(|(at, _)| messages.contains_key(at)), "{messages:?}");
+    }
+}
+
+/// The remaining server goes back to before the scaling, or to before the stream's creation.
+#[test]
+fn a_removed_replica_counts_if_the_remaining_one_goes_back() {
+    for (has_replica, is_declared) in [(true, false), (true, true), (false, false), (false, true)] {
+        for first in 0..3 {
+            println!("has a replica: {has_replica}, declared: {is_declared}, first: {first}");
+            let mut servers = Servers::of_shape(Shape::Assigned, 3);
+            (0..3).for_each(|at| servers.start(at));
+            servers.wait(SECOND * 15);
+            if has_replica {
+                servers.serve().unwrap();
+            }
+            let early = servers.snapshots();
+            (0..2).for_each(|_| servers.serve().unwrap());
+            let leads = |at: &usize| servers.leads(*at, servers.stream(*at).unwrap());
+            let kept = (0..3).find(leads).unwrap();
+            let removed = (kept + 1) % 3;
+            servers.stop(removed);
+            servers.wait(SECOND * 15);
+            servers.update(json!({ "num_replicas": 1 }));
+            servers.wait(SECOND * 30);
+            let mut disks = servers.stop_all();
+            disks[kept] = early[kept].clone();
+            for at in (first..first + 3).map(|at| at % 3) {
+                match at != removed || is_declared {
+                    true => servers.start_declared(at, disks[at].clone()),
+                    false => servers.start(at),
+                }
+                servers.wait(SECOND);
+            }
+            servers.has_all_on_one();
+        }
+    }
+}
+
+/// Three stopped servers that were restored to their first snapshots, and all the snapshots.
+fn after_first_restore() -> (Servers, Vec<Vec<MemoryDisk>>) {
+    let (mut servers, snapshots) = with_snapshots(Shape::Configured, 3);
+    (0..3).for_each(|at| servers.start_declared(at, snapshots[0][at].clone()));
+    servers.recovers(1);
+    servers.acked.drain(1..4);
+    servers.stop_all();
+    servers.copies.clear();
+    (servers, snapshots)
+}
+
+#[test]
+fn declared_replicas_keep_their_data_beside_a_later_incarnation_without_a_leader() {
+    let (mut servers, snapshots) = after_first_restore();
+    (0..2).for_each(|at| servers.start_declared(at, snapshots[3][at].clone()));
+    servers.start(2);
+    servers.has_rescued = false;
+    assert_waits(&mut servers);
+}
+
+#[test]
+fn a_later_incarnation_that_continues_the_declared_replicas_needs_no_operator() {
+    let (mut servers, snapshots) = after_first_restore();
+    (0..2).for_each(|at| servers.start_declared(at, snapshots[0][at].clone()));
+    servers.start(2);
+    servers.recovers(2);
+}
+
+/// The paused follower still takes the restored server for its leader.
+#[test]
+fn a_replica_does_not_yield_to_a_follower_that_has_yet_to_copy_its_messages() {
+    let (mut servers, snapshots) = with_snapshots(Shape::Configured, 2);
+    servers.loses_catchups = true;
+    servers.start_declared(0, snapshots[3][0].clone());
+    servers.start_declared(1, snapshots[0][1].clone());
+    servers.wait(SECOND * 15);
+    assert!(servers.has_rescued);
+    servers.kill(0);
+    servers.servers[0].disk = snapshots[3][0].clone();
+    servers.start(0);
+    servers.wait(SECOND * 60);
+    assert_eq!(servers.messages(0).unwrap().len(), 4);
+}
