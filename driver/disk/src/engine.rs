@@ -660,6 +660,7 @@ impl Engine {
             self.writer.parity.resume_writing();
         }
         self.advance_index();
+        self.keep_pace();
     }
 
     /// Makes the moved data durable, so that the next commit need not.

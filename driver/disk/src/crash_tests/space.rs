@@ -33,9 +33,12 @@ struct Node {
 
 impl Node {
     fn start(groups: usize) -> Self {
-        let volume = Simulated::default();
+        Self::on(&Simulated::default(), SIZES, groups)
+    }
+
+    fn on(volume: &Simulated, sizes: Sizes, groups: usize) -> Self {
         volume.files().sector = Some(4096);
-        let mut rig = Rig::on(&volume, SIZES).unwrap();
+        let mut rig = Rig::on(volume, sizes).unwrap();
         for at in 0..groups {
             let (group, name) = (GroupId(at as u32), rig::name(at));
             rig.engine.execute(Command::OpenGroup { group, name, storage: StorageType::File });
@@ -87,6 +90,7 @@ impl Node {
         self.rig.engine.work();
         for event in self.rig.step(step) {
             assert!(!matches!(event, Event::WriteFailed { .. } | Event::StoreFailed { .. }));
+            assert_ne!(event, Event::DiskFull(true));
             if let Event::CompactLog(GroupId(at)) = event {
                 let Group { index, state, .. } = self.groups[at as usize];
                 let (term, file) = (Term::new(1), vec![2; state].into());
@@ -197,6 +201,21 @@ fn a_start_can_write_although_another_program_takes_all_space_that_is_freed() {
             assert_eq!(durable(&run(&mut rig, &election, 0)), election.steps.len(), "{case}");
             let after = Rig::start(cut_power(&rig)).contents();
             assert!(after[0] == before[0] && after[1] == election.result()[1], "{case}");
+        }
+    }
+}
+
+/// The writes between two ticks exceed the disk.
+#[test]
+fn a_small_disk_with_little_live_data_is_never_full() {
+    for has_slow_chores in [false, true] {
+        let volume = Simulated::default();
+        volume.files().capacity = Some(40 << 20);
+        let mut node = Node::on(&volume, Sizes::of(crate::volume::Volume::space(&volume)), 1);
+        node.rig.has_slow_chores = has_slow_chores;
+        for _ in 0..200 {
+            node.remove(0, |_| true);
+            node.publish(0, &[100_000; 8]);
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::blocks::Run;
 use crate::state::{Chunks, Group};
 
 /// The size of all logs but those of plain groups, in segments, above which the longer ones
-/// are compacted.
+/// are compacted. With little free space, that limit is an eighth of it.
 const MAX_LOG_SEGMENTS: u64 = 16;
 /// The same in records.
 const MAX_LOG_RECORDS: u64 = 500_000;
@@ -95,6 +95,7 @@ impl Engine {
     pub(super) fn request_compactions(&mut self, footprints: &BTreeMap<u64, Footprint>) {
         let (sizes, full) = (self.sizes, self.room.full);
         let allowance = if full { sizes.block } else { sizes.segment / 4 };
+        let max_logs = (self.room.spare / 8).clamp(sizes.segment, MAX_LOG_SEGMENTS * sizes.segment);
         let [mut bytes, mut records, mut waste] = <[Total; 3]>::default();
         let found = |number| self.state.groups.get(&number).zip(footprints.get(&number));
         for open in self.open.values_mut() {
@@ -117,7 +118,7 @@ impl Engine {
             let (is_stream, is_cheap) = (group.mark.is_some(), snapshot_bytes(group) <= log);
             // Each record takes memory, and a start reads them all.
             let long = (is_stream || is_cheap && may_shrink(group))
-                && (bytes.blames(log, MAX_LOG_SEGMENTS * sizes.segment)
+                && (bytes.blames(log, max_logs)
                     || records.blames(group.log.len() as u64, MAX_LOG_RECORDS));
             // A full disk stops publishes, but not the records of other groups.
             let fills = !is_stream

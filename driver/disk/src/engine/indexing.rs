@@ -141,7 +141,7 @@ impl Engine {
     }
 
     /// Waits for the index that is being written. Without room for it, the previous one stays in use.
-    fn finish_index(&mut self) {
+    pub(super) fn finish_index(&mut self) {
         let Some(Next { position, items, chore }) = self.indexed.next.take() else { return };
         let error = match chore.finish() {
             Ok((length, referenced)) => {

@@ -41,6 +41,8 @@ pub(super) struct Reclaim {
     unmeasured: Backlog<(u64, u64)>,
     /// The groups, records, chunks and runs at the last survey.
     pub(super) items: u64,
+    /// The bytes written when the last survey began.
+    surveyed: u64,
     /// The bytes written for which as many have been moved.
     written: u64,
 }
@@ -89,9 +91,29 @@ impl Engine {
         reclaim.pause = reclaim.pause.saturating_sub(1);
         reclaim.due |= reclaim.purge_pause == 1;
         reclaim.purge_pause = reclaim.purge_pause.saturating_sub(1);
-        if !reclaim.due || reclaim.pause > 0 || reclaim.survey.is_some() {
+        if reclaim.due && reclaim.pause == 0 && reclaim.survey.is_none() {
+            self.begin_survey();
+        }
+    }
+
+    /// Starts a survey ahead of its time if the writes since the last one have taken an eighth of the free space.
+    /// It first waits for the last one and its index, so that writes cannot outrun the freeing of their space.
+    pub(super) fn keep_pace(&mut self) {
+        let max = (self.room.spare / 8).max(self.sizes.segment);
+        if !self.is_writable() || self.writer.total() - self.reclaim.surveyed < max {
             return;
         }
+        if let Some(survey) = self.reclaim.survey.take() {
+            self.follow(survey.finish());
+        }
+        self.advance_index();
+        self.finish_index();
+        self.begin_survey();
+    }
+
+    fn begin_survey(&mut self) {
+        let reclaim = &mut self.reclaim;
+        reclaim.surveyed = self.writer.total();
         // Without the reserve, a deletion could free nothing on a disk that has no room at all.
         let reserve = self.room.releasable() as u64 * self.sizes.reserve;
         let survey = Survey {

@@ -32,6 +32,8 @@ pub(super) struct Room {
     stalled: Option<Failure>,
     /// The bytes written when the free space was last checked.
     checked: u64,
+    /// The bytes that could then be written before the disk counts as full.
+    pub(super) spare: u64,
 }
 
 impl Room {
@@ -112,6 +114,7 @@ impl Engine {
         if self.room.full {
             needed += needed / 4;
         }
+        self.room.spare = available.saturating_sub(needed);
         let missing = &RESERVE[self.room.reserved..];
         if available >= needed + self.sizes.reserve * missing.len() as u64 {
             for name in missing {
