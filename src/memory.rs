@@ -280,6 +280,12 @@ impl MemoryDisk {
         self.open.contains_key(&group)
     }
 
+    /// The bytes of the removed messages that the pins of an open group keep; `None` if it has no pin.
+    pub fn pinned_bytes(&self, group: GroupId) -> Option<u64> {
+        let pins = &self.groups.get(self.open.get(&group)?)?.pins;
+        pins.values().map(|pin| pin.bytes).reduce(u64::saturating_add)
+    }
+
     /// The groups that were opened and not erased, in the order of their names.
     pub fn groups(&self) -> impl Iterator<Item = &GroupName> {
         self.groups.keys()

@@ -276,8 +276,7 @@ impl Memory {
             resident_messages: Some(rows.max(costs::MIN_ROWS)),
             indexed_records: Some(records.max(costs::MIN_RECORDS)),
             full: Part::ALL.iter().filter(is_full).fold(0, |bits, part| bits | 1 << *part as u32),
-            is_exhausted: ledger.is_over(Part::Messages)
-                && ledger.excess_of_data() > 2 * ledger.floor(),
+            has_excess: ledger.excess_of_data() > 2 * ledger.floor(),
             ids: Some(max_ids(ledger)),
             small_read: Some(ledger.small_message()),
             ..usual

@@ -21,8 +21,8 @@ pub(crate) struct Allowances {
     pub(crate) indexed_records: Option<u64>,
     /// A bit for each part of the data that must not grow.
     pub(crate) full: u32,
-    /// Whether the messages in memory exceed their limit so far that followers take no more.
-    pub(crate) is_exhausted: bool,
+    /// Whether the data exceeds its limit by far.
+    pub(crate) has_excess: bool,
     /// Whether the reservations of the streams in memory do not fit, and are void.
     pub(crate) is_overbooked: bool,
     /// The message ids from which a stream takes no more; `None` without a budget.
@@ -87,6 +87,11 @@ impl Allowances {
     /// Whether a part of the data may grow.
     pub(crate) const fn admits(&self, part: Part) -> bool {
         self.full & 1 << part as u32 == 0
+    }
+
+    /// Whether a part exceeds its limit so far that replicas take no more of it.
+    pub(crate) const fn is_exhausted(&self, part: Part) -> bool {
+        self.has_excess && !self.admits(part)
     }
 
     /// Whether a stream with this many message ids has no room for more of a part.

@@ -18,6 +18,8 @@ pub(super) struct Pin {
     first: Sequence,
     last: Sequence,
     removed: BTreeMap<Sequence, Bytes>,
+    /// The total length of those.
+    pub(super) bytes: u64,
     /// The ranges in which the store may have got other messages since.
     replaced: Vec<RangeInclusive<Sequence>>,
 }
@@ -25,7 +27,13 @@ pub(super) struct Pin {
 impl Pin {
     pub(super) fn of(store: &Store) -> Self {
         let last = store.messages.last_key_value().map_or(Sequence::ZERO, |(last, _)| *last);
-        Self { first: Sequence::ZERO, last, removed: BTreeMap::new(), replaced: Vec::new() }
+        Self {
+            first: Sequence::ZERO,
+            last,
+            removed: BTreeMap::new(),
+            bytes: 0,
+            replaced: Vec::new(),
+        }
     }
 
     /// Keeps the messages that a change is about to remove from the store.
@@ -34,8 +42,10 @@ impl Pin {
             let last = last.min(self.last);
             let unread = store.messages.range(first.max(self.first)..);
             for (sequence, record) in unread.take_while(|(at, _)| **at <= last) {
-                if !self.is_replaced(sequence) {
-                    self.removed.insert(*sequence, record.clone());
+                if !self.is_replaced(sequence)
+                    && self.removed.insert(*sequence, record.clone()).is_none()
+                {
+                    self.bytes += record.len() as u64;
                 }
             }
             let may_add = matches!(change, StoreChange::Mend(_) | StoreChange::Clear);
@@ -57,7 +67,9 @@ impl Pin {
         max_messages: usize,
         bytes: ByteCount,
     ) -> (Vec<StoredMessage>, Option<Sequence>) {
-        (self.first, self.removed) = (first, self.removed.split_off(&first));
+        let freed = self.removed.extract_if(..first, |_, _| true);
+        self.bytes -= freed.map(|(_, record)| record.len() as u64).sum::<u64>();
+        self.first = first;
         let mut removed = self.removed.iter().peekable();
         let last = last.min(self.last);
         let stored = store.messages.range(first..).take_while(|(at, _)| **at <= last);

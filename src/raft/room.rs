@@ -76,7 +76,7 @@ impl Room {
         match self.medium {
             Medium::Unlimited => false,
             Medium::Disk => context.common.occupancy.disk_exhausted,
-            Medium::Memory => context.common.allowed.is_exhausted,
+            Medium::Memory => context.common.allowed.is_exhausted(Part::Messages),
         }
     }
 

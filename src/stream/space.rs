@@ -7,11 +7,14 @@ use thiserror::Error;
 
 use super::contents::Contents;
 use super::{Phase, Stream};
-use crate::internal::allowances::Share;
 use crate::internal::context::Context;
+use crate::ledger::Part;
 use crate::limits::Limits;
 use crate::time::Duration;
 use crate::wire::StorageType;
+
+/// The memory that the subjects of a stream, or its schedules, may take in any catchup.
+const FEW_BYTES: u64 = 64 << 10;
 
 /// The reason why a replica may not store more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -31,10 +34,9 @@ pub(crate) enum NoSpace {
     )]
     OverCapacity { stored: u64, setting: &'static str, limit: u64 },
     #[error(
-        "the memory budget is used up: the streams in memory take {stored} bytes; remove messages or \
-         raise max_memory"
+        "the memory budget has no room for more {}; remove messages or raise max_memory", .0.name()
     )]
-    OverBudget { stored: u64 },
+    OverBudget(Part),
 }
 
 impl NoSpace {
@@ -75,23 +77,25 @@ impl NoSpace {
         }
     }
 
-    /// Checks that the memory budget has room for the messages that a catchup fetches.
+    /// Checks that the memory budget has room for the messages that a catchup fetches, with their subjects and
+    /// schedules. A stream that has few of those goes on, whichever stream has taken the room.
     pub(super) fn check_budget(context: &Context<'_>, contents: &Contents) -> Result<(), Self> {
         let allowed = &context.common.allowed;
-        let is_limited = contents.retention.storage == StorageType::Memory && !contents.is_reserved;
-        match allowed.messages.filter(|_| allowed.is_exhausted && is_limited) {
-            Some(Share { used, .. }) => Err(Self::OverBudget { stored: used }),
-            None => Ok(()),
-        }
+        let grows = |part: &Part| match part {
+            Part::Subjects => contents.index.bytes_of_subjects() > FEW_BYTES,
+            Part::Schedules => contents.schedules.bytes() + contents.lifetimes.bytes() > FEW_BYTES,
+            _ => contents.retention.storage == StorageType::Memory && !contents.is_reserved,
+        };
+        let mut parts = [Part::Messages, Part::Subjects, Part::Schedules].into_iter();
+        let exhausted = parts.find(|part| allowed.is_exhausted(*part) && grows(part));
+        exhausted.map_or(Ok(()), |part| Err(Self::OverBudget(part)))
     }
 
     /// How long the replica waits before it tries again.
     pub(super) const fn retry_delay(self, context: &Context<'_>) -> Duration {
         match self {
             Self::Full { .. } | Self::OverCapacity { .. } => context.timers.catchup_silence,
-            Self::Counting | Self::DiskFull | Self::OverBudget { .. } => {
-                context.timers.catchup_retry
-            }
+            Self::Counting | Self::DiskFull | Self::OverBudget(_) => context.timers.catchup_retry,
         }
     }
 }

@@ -267,6 +267,38 @@ fn a_follower_without_room_stops_new_subjects_and_schedules_until_it_has_room_or
 }
 
 #[test]
+fn a_catchup_waits_while_its_subjects_have_no_room() {
+    let mut servers = with_budget(3);
+    servers.js_create(json!({ "name": "S", "subjects": ["s.>"], "num_replicas": 3 }));
+    servers.js_create(json!({ "name": "T", "num_replicas": 3 }));
+    let small = servers.follower("S");
+    servers.stop(small);
+    for stream in ["S", "T"] {
+        servers.await_stream_leader(stream);
+    }
+    (0..3000)
+        .for_each(|number| _ = ok(publish(&mut servers, &format!("s.{number:0>2000}"), "", 1)));
+    ok(publish(&mut servers, "T", "", 1));
+    for stream in ["S", "T"] {
+        servers.ask_stream(stream, jetwake::event::Request::Snapshot);
+    }
+    servers.servers[small].setup.memory_budget = Some(ByteCount::new(MIB));
+    servers.start(small);
+    servers.wait(SECOND * 30);
+    let node = servers.node(small);
+    let held = MemoryUse::of(node).ledger.held()[Part::Subjects];
+    assert!(held < 4 * MIB, "{held}");
+    let health = node.health(servers.group(small, "S").unwrap(), servers.now).unwrap();
+    assert!(health.to_string().contains("max_memory"), "{health}");
+    assert!(servers.is_replicated("T", 3, 1), "a stream with few subjects goes on");
+
+    ok(servers.js("STREAM.PURGE.S", ""));
+    servers.wait(SECOND * 30);
+    ok(publish(&mut servers, "s.new", "", 1));
+    servers.wait_for("all replicas", |servers| servers.is_replicated("S", 3, 1));
+}
+
+#[test]
 fn a_full_stream_still_answers_a_repetition() {
     let mut servers = with_budget(1);
     servers.js_create(json!({ "name": "S", "storage": "memory" }));

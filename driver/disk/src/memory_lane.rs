@@ -11,7 +11,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use jetwake::command::{Command, LogChange, StoreChange};
 use jetwake::event::Event;
-use jetwake::ids::{GroupId, Sequence};
+use jetwake::ids::{ByteCount, GroupId, Sequence};
+use jetwake::ledger::Part;
 use jetwake::memory::MemoryDisk;
 use jetwake::wire::StorageType;
 
@@ -20,6 +21,8 @@ use crate::{DiskError, Report};
 
 /// The most messages that a brief command reads or removes.
 const BRIEF: u64 = 1024;
+/// The unit in which the node hears of the messages that pins keep.
+const REPORTED_STEP: u64 = 256 << 10;
 
 /// The open groups in memory.
 #[derive(Debug, Default)]
@@ -98,7 +101,7 @@ pub(crate) struct MemoryStorage {
 }
 
 struct Shared {
-    disk: Mutex<MemoryDisk>,
+    disk: Mutex<(MemoryDisk, Pinned)>,
     /// The commands of the thread that it has not reported.
     queued: AtomicUsize,
     report: Report,
@@ -106,8 +109,30 @@ struct Shared {
 
 impl Shared {
     fn perform(&self, command: Command) {
-        let mut disk = self.disk.lock().unwrap_or_else(PoisonError::into_inner);
-        perform(&mut disk, command).into_iter().for_each(&*self.report);
+        let (disk, pinned) = &mut *self.disk.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Command::Pin { group, .. } = command {
+            pinned.groups.insert(group);
+        }
+        perform(disk, command).into_iter().chain(pinned.review(disk)).for_each(&*self.report);
+    }
+}
+
+/// The removed messages that backups have yet to read. The node no longer counts them.
+#[derive(Default)]
+struct Pinned {
+    groups: BTreeSet<GroupId>,
+    /// Their bytes as the node knows them.
+    reported: u64,
+}
+
+impl Pinned {
+    /// Returns the event for the node's ledger, if their bytes have changed.
+    fn review(&mut self, disk: &MemoryDisk) -> Option<Event> {
+        let mut bytes = 0;
+        self.groups.retain(|group| disk.pinned_bytes(*group).map(|own| bytes += own).is_some());
+        let bytes = bytes - bytes % REPORTED_STEP;
+        (std::mem::replace(&mut self.reported, bytes) != bytes)
+            .then(|| Event::Holds(Part::Messages, ByteCount::new(bytes)))
     }
 }
 
@@ -139,9 +164,39 @@ mod tests {
     use std::sync::Barrier;
     use std::thread;
 
-    use jetwake::ids::{GroupName, Index, WriteId};
+    use jetwake::command::{PinOperation, Place};
+    use jetwake::event::StoreMark;
+    use jetwake::ids::{GroupName, Index, StoreId, WriteId};
 
     use super::*;
+
+    #[test]
+    fn the_messages_that_only_a_pin_keeps_are_reported() {
+        let (group, name) = (GroupId(0), GroupName::new("g").unwrap());
+        let (sender, events) = channel();
+        let report = move |event| {
+            if let Event::Holds(Part::Messages, bytes) = event {
+                sender.send(bytes.get() >> 20).unwrap();
+            }
+        };
+        let (sequence, length) = (Sequence::new(1), 3 << 20);
+        let mark = StoreMark { last: sequence, ..StoreMark::default() };
+        let store = |change| Command::Store { id: StoreId::new(1), group, change, mark };
+        let pin = |operation| Command::Pin { group, pin: 1, operation };
+        let places = vec![Place { sequence, offset: 0, length }];
+        let mut memory = MemoryStorage::start(Arc::new(report)).unwrap();
+        for command in [
+            Command::OpenGroup { group, name, storage: StorageType::Memory },
+            store(StoreChange::Messages { block: vec![0; length as usize].into(), places }),
+            pin(PinOperation::Take),
+            store(StoreChange::Remove(vec![(sequence, sequence)])),
+            pin(PinOperation::Release),
+        ] {
+            memory.submit(command);
+        }
+        drop(memory);
+        assert_eq!(Vec::from_iter(events), [3, 0]);
+    }
 
     #[test]
     fn the_caller_performs_a_brief_command_unless_that_would_overtake_another() {

@@ -41,7 +41,8 @@ impl Checks<'_> {
         let is_reserved =
             !allowed.is_overbooked && self.in_flight() < reserved(self.config, self.contents);
         // Larger and larger replacements must end somewhere.
-        let is_replacement = |evicted: u64| evicted >= size || !allowed.is_exhausted;
+        let is_replacement =
+            |evicted: u64| evicted >= size || !allowed.is_exhausted(Part::Messages);
         if self.replaced.on_node
             || is_reserved
             || self.evicted(subject, size).is_some_and(is_replacement)

@@ -188,6 +188,8 @@ pub(crate) enum Relief {
     Disk(Machine),
     /// Frees a disk's space, and restarts the process if a write has failed.
     Space(Machine),
+    /// Frees a memory budget of the data that has filled it.
+    Memory(Machine),
     /// Restores the network's usual conditions.
     Weather,
     Clock(Machine),
@@ -524,6 +526,7 @@ impl Cluster {
                 self.restore_space(machine);
                 self.repair(machine);
             }
+            Relief::Memory(machine) => self.end_crowding(machine),
             Relief::Weather => {
                 let usual = self.setup().network.clone();
                 self.network_mut().conditions = usual;

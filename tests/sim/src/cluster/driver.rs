@@ -72,6 +72,8 @@ pub(crate) struct Driver {
     shard_dice: Dice,
     /// Draws the memory budget of each process.
     memory_dice: Dice,
+    /// Draws the data that fills such a budget.
+    pub(super) crowd_dice: Dice,
     /// The storage engines, if the run uses them instead of the disk model.
     pub(super) engines: Option<Engines>,
 }
@@ -166,6 +168,7 @@ impl Driver {
             hosts,
             shard_dice: own.fork(),
             memory_dice: own.fork(),
+            crowd_dice: own.fork(),
             surveyed: BTreeSet::new(),
             dice,
             engines,
@@ -405,6 +408,7 @@ impl Cluster {
         (group, victim): (GroupId, Machine),
         lasts: Duration,
     ) -> bool {
+        self.crowd(victim, lasts);
         if self.disturb_engine(fault, victim, lasts) {
             return true;
         }

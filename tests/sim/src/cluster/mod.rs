@@ -13,6 +13,7 @@ mod checkpoint;
 mod clients;
 mod control;
 mod corruption;
+pub(crate) mod crowding;
 mod custody;
 pub(crate) mod driver;
 mod engine;

@@ -11,6 +11,7 @@ use jetwake::time::Time;
 use jetwake::wire::{RetentionPolicy, SnapshotTransfer};
 
 use super::bounded::Refusal;
+use super::crowding::refusal_in;
 use super::{Cluster, Due, Requester};
 use crate::checkers::{Seen, committed_stays::touched};
 use crate::client::{Told, told};
@@ -284,6 +285,9 @@ impl Cluster {
             let asked = cluster.spell(&pending.asked);
             Kind::Answered { asked, answer: wording::told(&told(&answer)) }
         });
+        if let Told::Refused { text, .. } = told(&answer) {
+            refusal_in(&text).into_iter().for_each(|state| self.coverage.count(state));
+        }
         match pending.requester {
             Requester::Test => {
                 self.answers.insert(id, answer);

@@ -55,6 +55,7 @@ impl Cluster {
             self.processes[machine.0].dies_at_change = None;
             self.resume_disk(machine);
             self.restore_space(machine);
+            self.end_crowding(machine);
             self.resume(machine);
             self.stop_lame_duck(machine, Duration::ZERO);
             let has_failed = self.failed_disks.contains(&(machine, self.incarnations[machine.0]));

@@ -18,6 +18,7 @@ use super::server::{Server, Subscription};
 use super::updates;
 use super::watcher::{Watcher, is_watchers};
 use crate::checkers::key_history::{KeyHistory, Response};
+use crate::cluster::crowding::refusal_in;
 use crate::dice::Dice;
 
 /// The prefix of the inboxes for confirmations of acks. The ack's subject follows it.
@@ -502,6 +503,7 @@ impl Clients {
         };
         let response: Value = serde_json::from_slice(&message.payload).unwrap_or_default();
         let (sequence, error) = (response["seq"].as_u64().unwrap_or(0), &response["error"]);
+        self.reached.extend(refusal_in(text(&error["description"])));
         match request {
             Request::Write { key } => {
                 let (response, revision) = match error["err_code"].as_u64() {
