@@ -121,6 +121,7 @@ impl Import {
             board.post_stage(&journal);
         }
         if journal.stage == Stage::Done {
+            store.iter().for_each(name_kept_store);
             board.post_standby(Standby { journal, data_dir: data_dir.clone() });
             return Ok(None);
         } else if let Some(groups) = groups.filter(|_| !is_clustered) {
@@ -159,6 +160,7 @@ impl Import {
                 ))
             })?;
             tracing::info!(target: LOG, "the import is complete after {:.1?}", start.elapsed());
+            name_kept_store(&store);
         }
         if self.target.serves {
             self.enter(Stage::Done)?;
@@ -330,6 +332,10 @@ fn scan_aloud(
         }
         Ok(scan.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     })
+}
+
+fn name_kept_store(store: &Store) {
+    tracing::info!(target: LOG, "nats-server's store {:?} keeps its messages, also if you delete them here: to free it, remove each account's `streams` and `_js_`", store.root);
 }
 
 /// The journal of an import that has not begun.

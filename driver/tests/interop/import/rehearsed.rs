@@ -74,6 +74,7 @@ async fn the_limits_on_clients_do_not_hinder_the_import() {
     fs::write(bed.path("more.conf"), limits).unwrap();
     swap(&mut bed, 0, &[]);
     bed.logs(0, "the import is complete").await;
+    bed.logs(0, "keeps its messages, also if you delete them here").await;
 }
 
 #[tokio::test]
