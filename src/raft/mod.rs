@@ -256,8 +256,8 @@ impl StateForm {
 
     /// The bytes of a snapshot's data that count against [`Limits::snapshot`].
     fn limited_len(self, data: &[u8]) -> u64 {
-        let ids = if self.has_ids() { ConfigureStream::length_of_ids(data) } else { 0 };
-        (data.len() - ids) as u64
+        let sections = if self.has_ids() { ConfigureStream::length_of_sections(data) } else { 0 };
+        (data.len() - sections) as u64
     }
 
     const fn has_ids(self) -> bool {

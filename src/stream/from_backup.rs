@@ -38,17 +38,22 @@ const MAX_ANCESTORS: usize = 16;
 /// sequence in nanoseconds, and then the names of the origins, separated by spaces. Clients cannot set it.
 pub(crate) const COPIED_UNTIL: &str = "_jetwake.copied_until";
 
-/// The metadata with which a backup carries the state that the stream's messages may no longer show.
-pub(crate) fn state_for_backup(
+/// Adds the state that the stream's messages may no longer show to the configuration of its backup. Returns the
+/// further lines of its schedules, which the archive carries.
+pub(crate) fn add_state_for_backup(
     stream: &Stream,
     now: Time,
-) -> impl Iterator<Item = (String, String)> {
-    let schedules = stream.contents.schedules.for_backup(stream.index(), now.as_timestamp());
+    config: &mut StreamConfig,
+) -> Vec<String> {
+    let mut schedules =
+        stream.contents.schedules.for_backup(stream.index(), now.as_timestamp()).into_iter();
     // An empty list says that the sources have copied nothing.
     let none = || (!stream.config().sources.is_empty()).then(String::new);
     let positions = stream.origins.for_backup().or_else(none);
-    let parts = [(RESTORE_POSITIONS, positions), (RESTORE_SCHEDULES, schedules)];
-    parts.into_iter().filter_map(|(key, value)| Some((key.into(), value?)))
+    for (key, value) in [(RESTORE_POSITIONS, positions), (RESTORE_SCHEDULES, schedules.next())] {
+        config.metadata.extend(value.map(|value| (key.into(), value)));
+    }
+    schedules.collect()
 }
 
 impl StreamConfig {

@@ -111,7 +111,7 @@ pub(crate) use self::retention::expiry::Expiring;
 pub use crate::internal::open_batches::OpenBatches;
 pub(crate) use fetch::{Fetched, Reader};
 pub(crate) use from_backup::{
-    ANCESTORS, COPIED_UNTIL, RESTORE_MARK, RESTORE_SCHEDULES, state_for_backup,
+    ANCESTORS, COPIED_UNTIL, RESTORE_MARK, RESTORE_SCHEDULES, add_state_for_backup,
 };
 pub use from_backup::{RESTORE_CREATED, RESTORE_PEERS, RESTORE_POSITIONS, UNCLAIMED_THROUGH};
 pub(crate) use origins::{Origins, Progress, SourcePosition, source_field, source_key};

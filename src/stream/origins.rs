@@ -25,8 +25,8 @@ use crate::internal::outbox::Outbox;
 use crate::internal::sorted::{SortedMap, SortedSet};
 use crate::time::Time;
 use crate::wire::{
-    ApiError, SourceConsumer, SourceState, SourceStates, StreamConfig, StreamInfo, StreamSource,
-    StreamSourceInfo, SubjectTransform,
+    ApiError, ScheduleState, SourceConsumer, SourceState, SourceStates, StreamConfig, StreamInfo,
+    StreamSource, StreamSourceInfo, SubjectTransform,
 };
 
 /// Maximum positions that a stream keeps for sources that are not in its configuration. They let a
@@ -201,9 +201,8 @@ impl Origins {
     /// The store change that persists a configuration and the positions, which are in postcard.
     pub(super) fn persisted_with(&self, contents: &Contents) -> Option<StoreChange> {
         let mut entry = BytesMut::new();
-        contents.configuration_entry()?.encode_with_erasure(
-            [].into_iter(),
-            &[],
+        contents.configuration_entry()?.encode_before_state(
+            ScheduleState::default(),
             contents.erased_at,
             u64::MAX,
             &mut entry,

@@ -153,7 +153,9 @@ impl Stream {
     /// Restores the configuration that the store persisted. Call it before [`open`](Self::open). If
     /// it cannot be decoded, the next leader proposes it again.
     pub fn remember_configuration(&mut self, limits: &Limits, persisted: Option<&Bytes>) {
-        let Some((Some(entry), positions)) = persisted.map(ConfigureStream::split) else { return };
+        let Some((Some(entry), positions)) = persisted.map(ConfigureStream::split_entry) else {
+            return;
+        };
         if let Ok(configured) = ConfigureStream::decode(&entry, limits) {
             self.contents.configure(configured);
             self.contents.erased_at = ConfigureStream::erased_at(&entry, limits);
@@ -175,7 +177,7 @@ impl Stream {
                 self.contents.index.compact(first);
             }
             if !old {
-                self.contents.complete_restore(context, &configured.config);
+                self.contents.follow_restore(context, &configured.config);
                 // The mark is still before this entry, so it is applied again if a crash loses the
                 // removals.
                 self.origins.configured(&configured.config, self.contents.configured.is_none());
@@ -200,15 +202,20 @@ impl Stream {
 
 impl Contents {
     /// The update count of the last configuration in the log.
-    fn updates(&self) -> u64 {
+    pub(super) fn updates(&self) -> u64 {
         self.configured.as_ref().map_or(0, |configured| configured.updates)
     }
 
-    /// Gives the schedules their state from the backup, if this configuration ends a restore.
-    fn complete_restore(&mut self, context: &mut Context<'_>, next: &StreamConfig) {
-        let marked = self.configured.as_ref().filter(|_| next.restore_id().is_none());
-        if let Some(line) = marked.and_then(|it| it.config.metadata.get(RESTORE_SCHEDULES)) {
-            self.schedules.follow_backup(line);
+    /// Gives the schedules the part of a backup's state that the present configuration has, if the next one has
+    /// another part or ends the restore.
+    fn follow_restore(&mut self, context: &mut Context<'_>, next: &StreamConfig) {
+        let line =
+            self.configured.as_ref().and_then(|it| it.config.metadata.get(RESTORE_SCHEDULES));
+        let is_complete = next.restore_id().is_none();
+        if let Some(line) =
+            line.filter(|it| is_complete || next.metadata.get(RESTORE_SCHEDULES) != Some(it))
+        {
+            self.schedules.follow_backup(line, is_complete);
             self.persist_schedules_now(context.out, context.now);
         }
     }

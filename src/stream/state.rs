@@ -33,17 +33,15 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Combines a state with the configuration entry that precedes it, if any.
+    /// Combines a state with the configuration and the schedules that precede it in `data`, if any.
     pub(super) fn new(
-        entry: Option<&Bytes>,
+        data: &Bytes,
         state: StreamState,
         limits: &Limits,
     ) -> Result<Self, WireError> {
-        let Some(entry) = entry else {
-            return Ok(Self { state, configured: None, ended_schedules: Vec::new() });
-        };
-        let configured = Some(Box::new(ConfigureStream::decode(entry, limits)?));
-        let ended_schedules = ConfigureStream::ended_schedules(entry, limits)?;
+        let decode = |entry| ConfigureStream::decode(&entry, limits).map(Box::new);
+        let configured = ConfigureStream::split_entry(data).0.map(decode).transpose()?;
+        let ended_schedules = ConfigureStream::schedules(data, limits)?.ended;
         Ok(Self { state, configured, ended_schedules })
     }
 }
@@ -59,10 +57,10 @@ pub fn ids_in_snapshot(data: &[u8]) -> usize {
 /// [`WireError`] if the state is in neither format, its first and last sequence are inconsistent,
 /// or the configuration cannot be decoded.
 pub fn decode_snapshot(data: &Bytes, limits: &Limits) -> Result<Snapshot, WireError> {
-    let (entry, data) = ConfigureStream::split(data);
-    let state = match StreamState::is_encoded(&data) {
-        true => StreamState::decode(&data, limits)?,
-        false => decode_legacy(&data, limits)?,
+    let (_, state) = ConfigureStream::split(data);
+    let state = match StreamState::is_encoded(&state) {
+        true => StreamState::decode(&state, limits)?,
+        false => decode_legacy(&state, limits)?,
     };
     if state.first > state.last.next() {
         let fault = Fault::Value {
@@ -71,7 +69,7 @@ pub fn decode_snapshot(data: &Bytes, limits: &Limits) -> Result<Snapshot, WireEr
         };
         return Err(WireError { format: "stream_state", field: "first", offset: 0, fault });
     }
-    Snapshot::new(entry.as_ref(), state, limits)
+    Snapshot::new(data, state, limits)
 }
 
 fn decode_legacy(data: &Bytes, limits: &Limits) -> Result<StreamState, WireError> {
@@ -167,9 +165,8 @@ impl Stream {
         let state = self.encoded_state(context)?;
         let mut snapshot = BytesMut::new();
         if let Some(configured) = self.contents.configuration_entry() {
-            configured.encode_with_erasure(
-                self.contents.schedules.ended(&self.contents.index),
-                &self.contents.schedules.next_firings(&self.contents.index),
+            configured.encode_before_state(
+                self.contents.schedules.state(&self.contents.index),
                 self.contents.erased_at,
                 longest_json(context.limits),
                 &mut snapshot,

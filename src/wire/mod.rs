@@ -121,6 +121,7 @@ pub(crate) use ext::message_ids::{ID_BYTES, KnownId, MAX_IDS, MessageIds};
 pub use ext::range_digest::RangeDigest;
 pub(crate) use ext::record_request::RecordRequest;
 pub(crate) use ext::resend;
+pub(crate) use ext::schedule_state::ScheduleState;
 pub use ext::snapshot_transfer::{SnapshotId, SnapshotTransfer, TransferMessage};
 pub use ext::summary::summarize;
 pub(crate) use ext::summary::{Summarized, SummaryReader};

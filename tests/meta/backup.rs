@@ -699,3 +699,40 @@ fn a_restored_schedule_does_not_repeat_a_job_that_was_done() {
     });
     assert_eq!(jobs, [0, 1]);
 }
+
+#[test]
+fn a_backup_carries_more_ended_schedules_than_its_metadata_holds() {
+    const COUNT: u64 = 11_000;
+    let mut servers = with_stream(json!({"allow_msg_schedules": true, "allow_msg_ttl": true}));
+    for fields in ["Nats-Schedule: @every 100s\r\nNats-Schedule-Target: s.job", "Nats-TTL: 1s"] {
+        for number in 0..COUNT {
+            let header = format!("NATS/1.0\r\n{fields}\r\n\r\n");
+            ok(json(&servers.request(&format!("s.{number}"), &header, "x").expect("a response")));
+        }
+    }
+    servers.wait(SECOND * 5);
+    let (config, archive) = backup(&mut servers);
+    ok(servers.js("STREAM.DELETE.S", ""));
+    ok(restore(&mut servers, &config, &archive));
+    for _ in 0..3 {
+        servers.wait(SECOND * 110);
+        assert_eq!(servers.js("STREAM.INFO.S", "")["state"]["messages"], COUNT);
+        servers.restart();
+        servers.await_stream_leader("S");
+    }
+}
+
+#[test]
+fn a_note_before_the_state_is_refused() {
+    let (mut archive, note) = (BytesMut::new(), b"jetwake-ids");
+    s2_stream::encode_stream(b"NATSARC1", &mut archive);
+    let mut compressed = BytesMut::new();
+    s2_stream::encode_stream(note, &mut compressed);
+    // The chunk after the identifier has the note's checksum. Only its type differs from a note's.
+    compressed[10] = 0xca;
+    archive.extend_from_slice(&compressed[10..]);
+    let mut reader = BackupReader::default();
+    reader.push(&archive);
+    let error = reader.next_entry(&Limits::default()).expect_err("the state is missing");
+    assert!(error.fault.contains("state.json"), "{error}");
+}

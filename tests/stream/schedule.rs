@@ -488,3 +488,33 @@ fn the_state_of_schedules_survives_a_catchup() {
         pair.assert_same();
     }
 }
+
+#[test]
+fn a_catchup_carries_more_ended_schedules_than_a_json_document_holds() {
+    for restarts in [false, true] {
+        let mut pair = with_ended_schedules();
+        for subject in (0..300).map(|number| format!("s.{number}")) {
+            pair.publish_with(
+                &subject,
+                "Nats-Schedule: @every 200s\r\nNats-Schedule-Target: s.out",
+                "x",
+            );
+            pair.publish_with(&subject, "Nats-TTL: 1s", "no more").commit();
+        }
+        pair.run_for_ms(2000);
+        let kept = pair.one.kept();
+        pair.one.limits.json = ByteCount::new(1200);
+        let limits = pair.one.limits.clone();
+        pair.two = Replica::with("n3", Default::default(), scheduling(), limits);
+        pair.two.now = pair.one.now;
+        pair.install_snapshot();
+        if restarts {
+            pair.two = pair.two.restart();
+            pair.follow("n1");
+        }
+        pair.carry();
+        pair.hand_over();
+        pair.run_for_ms(300_000);
+        assert_eq!(pair.two.kept(), kept, "restarts: {restarts}");
+    }
+}

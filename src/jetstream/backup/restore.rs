@@ -113,6 +113,8 @@ enum Ready {
     Message(Message),
     /// The id of a message that the backup does not have.
     Id(KnownId),
+    /// A line of the schedules' state.
+    Schedules(String),
     /// The gap after the last message.
     End,
 }
@@ -295,6 +297,7 @@ impl Restore {
             && self.removals.is_empty()
             && self.weight + self.ready.len() as u64 * OVERHEAD < MAX_UNCOMMITTED
             && self.consumers.len() < MAX_IN_FLIGHT
+            && !matches!(self.ready.back(), Some(Ready::Schedules(_)))
         {
             match self.reader.next_entry(&limits).map_err(failure)? {
                 Some(entry) => self.take(groups, link, entry, stored)?,
@@ -363,6 +366,7 @@ impl Restore {
                 let ids = MessageIds::decode(&encoded).into_iter().flatten();
                 self.ids.extend(ids.filter(|id| id.sequence <= self.last));
             }
+            BackupEntry::Schedules(line) => self.ready.push_back(Ready::Schedules(line)),
             BackupEntry::Removed(sequences) => self.removals = Removals::new(sequences),
             BackupEntry::Total { messages, last } => {
                 (self.total, self.last) = (Some(messages), self.last.max(last));
@@ -502,7 +506,10 @@ impl Restore {
                     (None, _) => Err(NotCopied::Busy),
                     (Some(mut it), Ready::Message(message)) => it.copy(context, raft, message),
                     (Some(mut it), Ready::Id(id)) => it.copy_id(context, raft, *id),
-                    (Some(mut it), Ready::End) => it.copy_gap(context, raft, self.last),
+                    (Some(mut it), Ready::Schedules(line)) => {
+                        it.copy_schedules(context, raft, line)
+                    }
+                    (Some(mut it), Ready::End) => it.copy_end(context, raft, self.last),
                 };
                 if result.is_err() {
                     break;

@@ -25,7 +25,7 @@ use crate::internal::api_json::read_required;
 use crate::internal::outbox::Outbox;
 use crate::internal::sorted::SortedSet;
 use crate::jetstream::link::{Link, identity};
-use crate::stream::{ANCESTORS, BackupRead, Pin, Stream, state_for_backup};
+use crate::stream::{ANCESTORS, BackupRead, Pin, Stream, add_state_for_backup};
 use crate::subject::is_valid_publish;
 use crate::time::{Duration, Time};
 use crate::wire::go_json::{self, Framing};
@@ -219,7 +219,11 @@ impl Backup {
         let (mut config, state) = (info.config, &info.state);
         crate::cluster::levels::note_stream_level(&mut config);
         if let Some(stream) = current_stream(groups, self.group) {
-            config.metadata.extend(state_for_backup(stream, groups.wall_time()));
+            self.writer.add_schedules(add_state_for_backup(
+                stream,
+                groups.wall_time(),
+                &mut config,
+            ));
         }
         let ancestors =
             ancestors_for_backup(groups, &link.stream_key(&self.stream), state.last_seq);

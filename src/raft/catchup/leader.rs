@@ -279,9 +279,9 @@ impl CatchupSender<'_, '_> {
             && (data.len() + peer_state.len()) as u64 > self.env.max_inline_data()
     }
 
-    /// Whether the follower can read a list of elections. No pulse tells a learner's release, and without the list
-    /// it could not prove its history. Release 0.4.0 drops a snapshot with one, and asks again.
-    fn takes_elections(&self) -> bool {
+    /// Whether the follower can read a list of elections, and further schedules. No pulse tells a learner's release,
+    /// and without the list it could not prove its history. Release 0.4.0 drops a snapshot with one, and asks again.
+    fn is_upgraded(&self) -> bool {
         let Progress { is_jetwake, snapshots_sent, .. } = *self.progress;
         let is_upgraded = self.env.fitness.is_upgraded(self.peer);
         is_upgraded.unwrap_or(is_jetwake && snapshots_sent <= OFFERS_OF_ELECTIONS)
@@ -294,8 +294,12 @@ impl CatchupSender<'_, '_> {
         let lacks_ids = self.snapshots.form.has_ids() && !self.env.view.has_only_jetwake_members
             || self.ids_exceed_message(data, peer_state);
         let data = if lacks_ids { &ConfigureStream::without_message_ids(data) } else { data };
-        let peer_state =
-            if self.takes_elections() { peer_state } else { Elections::split(peer_state).0 };
+        let is_upgraded = self.is_upgraded();
+        let lacks_schedules = self.snapshots.form.has_ids()
+            && (!is_upgraded || self.ids_exceed_message(data, peer_state));
+        let data =
+            if lacks_schedules { &ConfigureStream::without_further_schedules(data) } else { data };
+        let peer_state = if is_upgraded { peer_state } else { Elections::split(peer_state).0 };
         let entries = [(EntryKind::Snapshot, &data[..]), (EntryKind::PeerState, peer_state)];
         let builder = append_entry_of(&entries);
         builder.finish(me, term, log.commit(), position.term, position.index, Term::ZERO)

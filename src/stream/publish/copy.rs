@@ -20,11 +20,13 @@ use crate::ids::{RequestId, Sequence};
 use crate::internal::context::Context;
 use crate::limits::Limits;
 use crate::raft::Raft;
-use crate::stream::SourcePosition;
 use crate::stream::index::message_size;
+use crate::stream::reconfigure::check_described;
+use crate::stream::{RESTORE_SCHEDULES, SourcePosition};
 use crate::wire::KnownId;
 use crate::wire::{
-    ApiError, DeleteRange, DiscardPolicy, EntryKind, RetentionPolicy, StreamMessageView,
+    ApiError, ConfigureStream, DeleteRange, DiscardPolicy, EntryKind, RetentionPolicy,
+    StreamMessageView,
 };
 
 /// Copying pauses while this many bytes of messages are proposed and not yet applied.
@@ -149,6 +151,40 @@ impl Publisher<'_> {
             .pending
             .push_back(Pending { request: None, kind: PendingKind::Message(flight) });
         Ok(())
+    }
+
+    /// Proposes the configuration of a restore again, with another line of its backup's schedules.
+    pub(crate) fn copy_schedules(
+        &mut self,
+        context: &Context<'_>,
+        raft: &mut Raft,
+        line: &str,
+    ) -> Result<(), NotCopied> {
+        self.leadership.check_ready(context).map_err(|_| NotCopied::Busy)?;
+        let mut entry =
+            ConfigureStream { config: self.config.clone(), updates: self.contents.updates() };
+        entry.config.metadata.insert(RESTORE_SCHEDULES.into(), line.into());
+        check_described(&entry.config, context.limits)
+            .map_err(|why| ApiError::STREAM_GENERAL.with(&[("err", &why)]))?;
+        let data = entry.to_bytes();
+        submit(context, raft, data.len(), &|buffer| buffer.extend_from_slice(&data))?;
+        self.leadership
+            .pending
+            .push_back(Pending { request: None, kind: PendingKind::Configuration });
+        Ok(())
+    }
+
+    /// Like [`copy_gap`](Self::copy_gap), once the schedules are committed.
+    pub(crate) fn copy_end(
+        &mut self,
+        context: &Context<'_>,
+        raft: &mut Raft,
+        last: Sequence,
+    ) -> Result<(), NotCopied> {
+        match self.leadership.is_configuring() {
+            true => Err(NotCopied::Busy),
+            false => self.copy_gap(context, raft, last),
+        }
     }
 
     /// Like [`copy`](Self::copy), within the limits of a mirror's configuration. `barrier` is the

@@ -39,10 +39,11 @@ use crate::internal::work::Exhausted;
 use crate::limits::Limits;
 use crate::stream::contents::{Applied, Contents};
 use crate::stream::index::{Bits, Ranges, StreamIndex};
+use crate::stream::reconfigure::longest_json;
 use crate::stream::removal::Deletions;
 use crate::stream::state::Snapshot;
 use crate::time::Time;
-use crate::wire::{CatchupState, ConfigureStream, DeleteBlock, StreamState};
+use crate::wire::{CatchupState, ConfigureStream, DeleteBlock, ScheduleState, StreamState};
 
 /// The first byte of a persisted snapshot. Its term, the stream's configuration (if any) and its
 /// state follow. A persisted add-only state starts with the op of [`CatchupState`] instead.
@@ -102,10 +103,11 @@ impl PersistedCatchup {
         let Some(([SNAPSHOT, term @ ..], _)) = bytes.split_first_chunk::<9>() else {
             return CatchupState::decode(bytes, limits).ok().map(Self::OnlyAdds);
         };
-        let (entry, state) = ConfigureStream::split(&bytes.slice(9..));
+        let data = bytes.slice(9..);
+        let (_, state) = ConfigureStream::split(&data);
         let CatchupState { applied, state, .. } = CatchupState::decode(&state, limits).ok()?;
         let term = Term::new(u64::from_le_bytes(*term));
-        let snapshot = Snapshot::new(entry.as_ref(), state, limits).ok()?;
+        let snapshot = Snapshot::new(&data, state, limits).ok()?;
         Some(Self::Snapshot(Target { index: applied, term, snapshot }))
     }
 }
@@ -207,7 +209,9 @@ impl Contents {
         bytes.put_u8(SNAPSHOT);
         bytes.put_u64_le(term.get());
         if let Some((configured, ended_schedules)) = configured {
-            configured.encode_before_state(ended_schedules.iter().copied(), u64::MAX, &mut bytes);
+            let schedules = ScheduleState { ended: ended_schedules.into(), ..Default::default() };
+            let max = longest_json(context.limits);
+            configured.encode_before_state(schedules, Index::ZERO, max, &mut bytes);
         }
         snapshot.encode(&mut bytes);
         self.snapshot_incomplete = true;

@@ -1,6 +1,6 @@
-//! The state of the schedules as a backup carries it: one line of numbers in the stream's metadata.
+//! The state of the schedules as a backup carries it: lines of numbers. The stream's metadata has the first line.
 //!
-//! The first is the time of the backup. `SEQUENCE:TIME` gives the next firing of a repeating schedule, and
+//! A line begins with the time of the backup. `SEQUENCE:TIME` gives the next firing of a repeating schedule, and
 //! a plain sequence names one that has ended. Times are seconds since the Unix epoch.
 
 use alloc::collections::BTreeMap;
@@ -11,29 +11,31 @@ use alloc::vec::Vec;
 use super::{SECOND, Schedules};
 use crate::ids::Sequence;
 use crate::stream::index::StreamIndex;
+use crate::wire::ScheduleState;
 
-/// The length from which no further schedule is listed. nats-server restores 128 KiB of metadata.
+/// The length from which a line takes no further schedule. nats-server restores 128 KiB of metadata.
 const MAX_LENGTH: usize = 48 << 10;
 
 impl Schedules {
-    /// Returns `None` if the messages show everything. The schedules that do not fit are those that fire
-    /// soonest. A restore assumes that they have fired in their rhythm until `now`.
-    pub(in crate::stream) fn for_backup(&self, index: &StreamIndex, now: i64) -> Option<String> {
-        let ended = self.ended(index).map(|sequence| format!(" {sequence}"));
-        let firings = self.next_firings(index).into_iter().rev();
+    /// Returns no line if the messages show everything.
+    pub(in crate::stream) fn for_backup(&self, index: &StreamIndex, now: i64) -> Vec<String> {
+        let ScheduleState { ended, next_firings } = self.state(index);
+        let ended = ended.into_iter().map(|sequence| format!(" {sequence}"));
+        let firings = next_firings.into_iter().rev();
         let firings = firings.map(|(sequence, next)| format!(" {sequence}:{}", next / SECOND));
-        let mut entries = ended.chain(firings).peekable();
-        entries.peek()?;
-        let mut line = format!("{}", now / SECOND);
-        while let Some(entry) = entries.next().filter(|_| line.len() < MAX_LENGTH) {
-            line += &entry;
+        let mut lines = Vec::<String>::new();
+        for word in ended.chain(firings) {
+            match lines.last_mut().filter(|line| line.len() < MAX_LENGTH) {
+                Some(line) => *line += &word,
+                None => lines.push(format!("{}{word}", now / SECOND)),
+            }
         }
-        Some(line)
+        lines
     }
 
-    /// Applies the result of [`for_backup`](Self::for_backup) to the restored messages. It ignores a
-    /// malformed entry.
-    pub(in crate::stream) fn follow_backup(&mut self, line: &str) {
+    /// Applies a line to the restored messages, and ignores a malformed word. After the last line, it assumes
+    /// that the schedules without a time have fired in their rhythm until the backup.
+    pub(in crate::stream) fn follow_backup(&mut self, line: &str, is_last: bool) {
         let time = |text: &str| text.parse::<i64>().ok()?.checked_mul(SECOND);
         let sequence = |text: &str| text.parse().ok().map(Sequence::new);
         let mut words = line.split(' ');
@@ -46,6 +48,9 @@ impl Schedules {
             }
         }
         self.end_all(&ended);
-        self.adopt(&times, taken);
+        self.adopt(&times);
+        if is_last {
+            self.estimate(taken);
+        }
     }
 }

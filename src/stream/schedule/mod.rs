@@ -179,11 +179,6 @@ impl Schedules {
         self.by_subject.values().map(|schedule| (schedule.sequence, schedule.next)).collect()
     }
 
-    /// The ended schedules whose messages remain, newest first.
-    pub(super) fn ended(&self, index: &StreamIndex) -> impl Iterator<Item = Sequence> {
-        self.ended.iter().rev().copied().filter(|sequence| index.contains(*sequence))
-    }
-
     /// Ends the schedules that another replica's snapshot lists as ended.
     pub(super) fn end_all(&mut self, ended: &[Sequence]) {
         self.ended.extend(ended);

@@ -17,7 +17,7 @@ use crate::limits::Limits;
 use crate::stream::Stream;
 use crate::stream::index::StreamIndex;
 use crate::stream::publish::header::Fields;
-use crate::wire::{AppendEntry, ConfigureStream, EntryKind, Op, StreamMessageView};
+use crate::wire::{AppendEntry, ConfigureStream, EntryKind, Op, ScheduleState, StreamMessageView};
 
 /// The times that wait until their schedules are indexed.
 #[derive(Debug, Default)]
@@ -33,8 +33,8 @@ pub(in crate::stream) struct Recall {
 impl Recall {
     pub(in crate::stream) fn read_snapshot(&mut self, index: Index, data: &Bytes, limits: &Limits) {
         if index >= self.snapshot.0 {
-            self.snapshot =
-                (index, ConfigureStream::next_firings(data, limits).into_iter().collect());
+            let state = ConfigureStream::schedules(data, limits).unwrap_or_default();
+            self.snapshot = (index, state.next_firings.into_iter().collect());
         }
     }
 
@@ -57,15 +57,16 @@ impl Recall {
 }
 
 impl Schedules {
-    /// The next times of the repeating schedules, earliest first.
-    pub(in crate::stream) fn next_firings(&self, index: &StreamIndex) -> Vec<(Sequence, i64)> {
+    /// What the messages do not show. The ended schedules come newest first, and the firings earliest first.
+    pub(in crate::stream) fn state(&self, index: &StreamIndex) -> ScheduleState {
         let repeating = self
             .by_subject
             .values()
             .filter(|it| it.repeats_since.is_some() && index.contains(it.sequence));
-        let mut times: Vec<_> = repeating.map(|it| (it.sequence, it.next)).collect();
-        sort_by_key(&mut times, |(_, next)| *next);
-        times
+        let mut next_firings: Vec<_> = repeating.map(|it| (it.sequence, it.next)).collect();
+        sort_by_key(&mut next_firings, |(_, next)| *next);
+        let ended = self.ended.iter().rev().copied().filter(|it| index.contains(*it)).collect();
+        ScheduleState { ended, next_firings }
     }
 
     /// Completes the times once the store is read. `last` is the timestamp of its last message.
@@ -79,11 +80,12 @@ impl Schedules {
     /// Completes the times at the end of a catchup.
     pub(in crate::stream) fn caught_up(&mut self, last: i64) {
         let times = take(&mut self.recall.snapshot.1);
-        self.adopt(&times, last);
+        self.adopt(&times);
+        self.estimate(last);
     }
 
-    /// Takes the next times of some schedules, by their sequences. The others have fired until `last`.
-    pub(super) fn adopt(&mut self, times: &BTreeMap<Sequence, i64>, last: i64) {
+    /// Takes the next times of some schedules, by their sequences.
+    pub(super) fn adopt(&mut self, times: &BTreeMap<Sequence, i64>) {
         let known = self
             .by_subject
             .iter()
@@ -91,7 +93,6 @@ impl Schedules {
         for (subject, next) in known.collect::<Vec<_>>() {
             self.advance(&subject, i64::MAX, next);
         }
-        self.estimate(last);
     }
 
     fn apply_logged(&mut self) {
@@ -111,7 +112,7 @@ impl Schedules {
 
     /// Assumes that each schedule without a known time has fired until `last`, as nats-server does.
     /// A snapshot of nats-server or of an earlier release has no times.
-    fn estimate(&mut self, last: i64) {
+    pub(super) fn estimate(&mut self, last: i64) {
         let past = self.by_time.iter().take_while(|((due, _), _)| *due <= last);
         let past: Vec<_> = past.map(|(_, subject)| subject.clone()).collect();
         for subject in past {

@@ -12,7 +12,8 @@
 //!
 //! jetwake adds the ids of removed messages that are still in the duplicate window, in S2 chunks that nats-server
 //! skips. Each has `jetwake-ids`, and then ids as in a snapshot, by ascending sequences. It follows all
-//! messages before its first id, and precedes the end of every later one.
+//! messages before its first id, and precedes the end of every later one. After the last message, each chunk
+//! with `jetwake-schedules` has a further line of the schedules' state.
 //!
 //! The reader also takes the tar archive of a nats-server before 2.15.
 //!
@@ -26,3 +27,4 @@ const MAGIC: &[u8] = b"NATSARC1";
 const STATE: &str = "state.json";
 const CONSUMERS: &str = "consumers/";
 const IDS: &[u8] = b"jetwake-ids";
+const SCHEDULES: &[u8] = b"jetwake-schedules";

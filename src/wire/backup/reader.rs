@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 use thiserror::Error;
 
 use super::tar::{RECORD, TarReader, is_tar};
-use super::{CONSUMERS, IDS, MAGIC, STATE};
+use super::{CONSUMERS, IDS, MAGIC, SCHEDULES, STATE};
 use crate::ids::Sequence;
 use crate::limits::Limits;
 use crate::wire::codec::go_json::{self, Framing};
@@ -62,6 +62,8 @@ pub enum BackupEntry {
     },
     /// The ids of removed messages that were in the duplicate window, in jetwake's own encoding.
     MessageIds(Bytes),
+    /// A part of the state of the stream's schedules, in jetwake's own encoding. It follows the messages.
+    Schedules(String),
 }
 
 /// The reason why a backup is refused, and the place of the fault.
@@ -96,6 +98,13 @@ struct Head {
     sequence: u64,
     /// The lengths of the name, the header and the payload.
     lengths: [u64; 3],
+}
+
+/// The entry of a chunk that only jetwake reads.
+fn note(chunk: &[u8]) -> Result<Option<BackupEntry>, WireError> {
+    let ids = |ids| BackupEntry::MessageIds(Bytes::copy_from_slice(ids));
+    let schedules = |line| BackupEntry::Schedules(String::from_utf8_lossy(line).into());
+    Ok(note_in(chunk, IDS)?.map(ids).or(note_in(chunk, SCHEDULES)?.map(schedules)))
 }
 
 /// Reads a backup. Besides the input that it has not read yet, it holds one entry and one
@@ -148,9 +157,13 @@ impl BackupReader {
                 length => self.input.split_to(length),
             };
             self.chunk = offset;
-            let ids = note_in(&chunk, IDS).map_err(|error| self.error(offset, corrupt(error)))?;
-            if let Some(ids) = ids.filter(|_| self.place != Place::End) {
-                return Ok(Some(BackupEntry::MessageIds(Bytes::copy_from_slice(ids))));
+            let note = note(&chunk).map_err(|error| self.error(offset, corrupt(error)))?;
+            match (note, self.place) {
+                (None, _) | (_, Place::End) => {}
+                (_, Place::Start | Place::Magic) => {
+                    return Err(self.error(offset, format!("expected {STATE} before a note")));
+                }
+                (note, _) => return Ok(note),
             }
             self.plain.extend_from_slice(&decompressed);
             decompressed.clear();

@@ -2,11 +2,13 @@
 
 use alloc::collections::VecDeque;
 use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
 
 use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 
-use super::{CONSUMERS, IDS, MAGIC, STATE};
+use super::{CONSUMERS, IDS, MAGIC, SCHEDULES, STATE};
 use crate::ids::Sequence;
 use crate::wire::codec::go_json::{self, Framing};
 use crate::wire::codec::{s2_stream, varint};
@@ -25,8 +27,9 @@ pub struct BackupWriter {
     plain: BytesMut,
     output: BytesMut,
     consumers: i64,
-    /// The chunks of ids that are not part of the output yet, each with its first sequence.
-    ids: VecDeque<(Sequence, BytesMut)>,
+    /// The notes that are not part of the output yet. Each follows the messages before its sequence.
+    notes: VecDeque<(Sequence, BytesMut)>,
+    schedules: Vec<String>,
 }
 
 impl BackupWriter {
@@ -59,8 +62,13 @@ impl BackupWriter {
         for ids in ids.chunks(IDS_PER_CHUNK) {
             let mut note = BytesMut::from(IDS);
             MessageIds::encode(ids.iter(), &mut note);
-            self.ids.push_back((ids[0].sequence, note));
+            self.notes.push_back((ids[0].sequence, note));
         }
+    }
+
+    /// Adds the lines of the schedules' state that the configuration has no room for.
+    pub(crate) fn add_schedules(&mut self, lines: Vec<String>) {
+        self.schedules = lines;
     }
 
     /// Adds a message, given as its subject, header and payload.
@@ -69,11 +77,11 @@ impl BackupWriter {
         self.entry(sequence, timestamp, parts);
         // Chunks end within entries, so that a reader notices if one is missing.
         let is_due = |(first, _): &(Sequence, _)| *first < sequence || sequence == Sequence::ZERO;
-        if self.ids.front().is_some_and(is_due) {
+        if self.notes.front().is_some_and(is_due) {
             for earlier in self.plain.split_to(start + 1).chunks(BLOCK) {
                 s2_stream::put_chunk(earlier, &mut self.output);
             }
-            while let Some((_, note)) = self.ids.pop_front_if(|chunk| is_due(chunk)) {
+            while let Some((_, note)) = self.notes.pop_front_if(|chunk| is_due(chunk)) {
                 s2_stream::put_note(&note, &mut self.output);
             }
         }
@@ -84,6 +92,8 @@ impl BackupWriter {
 
     /// Completes the backup.
     pub fn end(&mut self) {
+        let note = |line: String| (Sequence::MAX, [SCHEDULES, line.as_bytes()].concat()[..].into());
+        self.notes.extend(self.schedules.drain(..).map(note));
         self.message(Sequence::ZERO, 0, [b""; 3]);
         if !self.plain.is_empty() {
             s2_stream::put_chunk(&self.plain.split(), &mut self.output);

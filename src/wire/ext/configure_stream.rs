@@ -4,19 +4,22 @@
 //! entry, its snapshot starts with the latest one, followed by the stream state. In a snapshot the
 //! entry has three more fields: the schedules that have ended but whose messages are still stored, the
 //! next times of the repeating ones, and the last record that erased a message. Earlier releases
-//! ignore the last two.
+//! ignore the last two. The schedules that do not fit, and the message ids, lie between the entry and the state.
 
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use super::message_ids::MessageIds;
+use super::message_ids::{self, MessageIds};
+use super::schedule_state::{self, ScheduleState};
+use super::section;
 use crate::ids::{Index, Sequence};
 use crate::limits::Limits;
 use crate::wire::api::stream_config::StreamConfig;
 use crate::wire::codec::go_json::{self, Framing, json_encoders};
-use crate::wire::error::WireError;
+use crate::wire::error::{Fault, WireError};
 
 /// The format's name in errors.
 const FORMAT: &str = "configure_stream";
@@ -59,6 +62,27 @@ struct InSnapshot {
     erased_at: Index,
 }
 
+/// The places of the optional parts between a snapshot's entry and its state.
+struct Sections {
+    schedules: Range<usize>,
+    ids: Range<usize>,
+}
+
+impl Sections {
+    fn of(snapshot: &[u8]) -> Self {
+        let at = |marker, start| start..start + section::length(marker, &snapshot[start..]);
+        let schedules = at(schedule_state::MARKER, ConfigureStream::length_in(snapshot));
+        Self { ids: at(message_ids::MARKER, schedules.end), schedules }
+    }
+}
+
+fn without(bytes: &Bytes, part: Range<usize>) -> Bytes {
+    match part.is_empty() {
+        true => bytes.clone(),
+        false => [&bytes[..part.start], &bytes[part.end..]].concat().into(),
+    }
+}
+
 impl ConfigureStream {
     /// Decodes an entry, including its op byte.
     ///
@@ -71,21 +95,11 @@ impl ConfigureStream {
         go_json::decode(FORMAT, FRAMING, bytes, limits)
     }
 
-    /// Appends the snapshot form of the entry, with as many ended schedules as fit in `max_bytes`.
+    /// Appends the snapshot form of the entry, with the last record that erased a message. The schedules that do
+    /// not fit into its `max_bytes` follow it.
     pub(crate) fn encode_before_state(
         &self,
-        ended_schedules: impl Iterator<Item = Sequence>,
-        max_bytes: u64,
-        buffer: &mut BytesMut,
-    ) {
-        self.encode_with_erasure(ended_schedules, &[], Index::ZERO, max_bytes, buffer);
-    }
-
-    /// The same, with as many next firings as still fit, and the last record that erased a message.
-    pub(crate) fn encode_with_erasure(
-        &self,
-        ended_schedules: impl Iterator<Item = Sequence>,
-        next_firings: &[(Sequence, i64)],
+        mut schedules: ScheduleState,
         erased_at: Index,
         max_bytes: u64,
         buffer: &mut BytesMut,
@@ -100,31 +114,34 @@ impl ConfigureStream {
         // The field's name with its punctuation takes 21 bytes, and so does the longest number with
         // a comma.
         let max_count = max_bytes.saturating_sub(self.encoded_len() as u64 + 21) / 21;
-        let max_count = usize::try_from(max_count).unwrap_or(usize::MAX);
-        let ended_schedules: Vec<_> = ended_schedules.take(max_count).collect();
-        // A firing takes the room of three such numbers at most, the field's name included.
-        let next_firings =
-            next_firings.get(..(max_count - ended_schedules.len()) / 3).unwrap_or(next_firings);
+        let further = schedules.split_off(usize::try_from(max_count).unwrap_or(usize::MAX));
         let entry = BeforeState {
             config,
             updates: *updates,
-            ended_schedules: &ended_schedules,
-            next_firings,
+            ended_schedules: &schedules.ended,
+            next_firings: &schedules.next_firings,
             erased_at,
         };
         go_json::encode(FRAMING, &entry, buffer);
+        further.encode(buffer);
     }
 
-    /// Decodes the ended schedules from the entry at the start of a snapshot.
+    /// Decodes the state of the schedules in a snapshot.
     ///
     /// # Errors
-    /// As [`decode`](Self::decode).
-    pub(crate) fn ended_schedules(
-        entry: &Bytes,
-        limits: &Limits,
-    ) -> Result<Vec<Sequence>, WireError> {
-        let read: InSnapshot = go_json::decode(FORMAT, FRAMING, entry, limits)?;
-        Ok(read.ended_schedules)
+    /// As [`decode`](Self::decode), or if the further schedules are malformed.
+    pub(crate) fn schedules(snapshot: &Bytes, limits: &Limits) -> Result<ScheduleState, WireError> {
+        let (Some(entry), rest) = Self::split_entry(snapshot) else {
+            return Ok(ScheduleState::default());
+        };
+        let InSnapshot { ended_schedules: ended, next_firings, .. } =
+            go_json::decode(FORMAT, FRAMING, &entry, limits)?;
+        ScheduleState { ended, next_firings }.and_section(&rest).ok_or(WireError {
+            format: FORMAT,
+            field: "further schedules",
+            offset: entry.len(),
+            fault: Fault::Text("two lists"),
+        })
     }
 
     /// The last record that erased a message, according to a snapshot or a stored entry; zero if none.
@@ -133,39 +150,39 @@ impl ConfigureStream {
         Self::split(snapshot).0.and_then(read).map_or(Index::ZERO, |it: InSnapshot| it.erased_at)
     }
 
-    /// The sequence and the next firing time of each repeating schedule that a snapshot lists.
-    pub(crate) fn next_firings(snapshot: &Bytes, limits: &Limits) -> Vec<(Sequence, i64)> {
-        let read = |entry| go_json::decode(FORMAT, FRAMING, &entry, limits).ok();
-        Self::split(snapshot).0.and_then(read).map_or(Vec::new(), |it: InSnapshot| it.next_firings)
+    /// Splits bytes into their leading configuration entry, if any, and the rest.
+    pub(crate) fn split_entry(bytes: &Bytes) -> (Option<Bytes>, Bytes) {
+        let end = Self::length_in(bytes);
+        ((end > 0).then(|| bytes.slice(..end)), bytes.slice(end..))
     }
 
     /// Splits a snapshot into its leading configuration entry, if any, and the stream state. Makes
-    /// one pass over the entry and does not allocate. It leaves out the message ids between them.
+    /// one pass over the entry and does not allocate. It leaves out the sections between them.
     pub fn split(snapshot: &Bytes) -> (Option<Bytes>, Bytes) {
-        let end = Self::length_in(snapshot);
-        let state = snapshot.slice(end + MessageIds::length_in(&snapshot[end..])..);
-        ((end > 0).then(|| snapshot.slice(..end)), state)
+        let Sections { schedules, ids } = Sections::of(snapshot);
+        let entry = (schedules.start > 0).then(|| snapshot.slice(..schedules.start));
+        (entry, snapshot.slice(ids.end..))
     }
 
     /// The message ids of a snapshot.
     pub(crate) fn message_ids(snapshot: &[u8]) -> Option<MessageIds<'_>> {
-        MessageIds::decode(&snapshot[Self::length_in(snapshot)..])
+        MessageIds::decode(&snapshot[Sections::of(snapshot).ids])
     }
 
-    /// The bytes that the message ids take in a snapshot.
-    pub(crate) fn length_of_ids(snapshot: &[u8]) -> usize {
-        MessageIds::length_in(&snapshot[Self::length_in(snapshot)..])
+    /// The bytes that the further schedules and the message ids take in a snapshot.
+    pub(crate) fn length_of_sections(snapshot: &[u8]) -> usize {
+        let Sections { schedules, ids } = Sections::of(snapshot);
+        ids.end - schedules.start
     }
 
     /// A snapshot without its message ids.
     pub(crate) fn without_message_ids(snapshot: &Bytes) -> Bytes {
-        let (entry, state) = Self::split(snapshot);
-        let entry = entry.unwrap_or_default();
-        if entry.len() + state.len() == snapshot.len() {
-            snapshot.clone()
-        } else {
-            [entry, state].concat().into()
-        }
+        without(snapshot, Sections::of(snapshot).ids)
+    }
+
+    /// A snapshot without the schedules that follow its entry.
+    pub(crate) fn without_further_schedules(snapshot: &Bytes) -> Bytes {
+        without(snapshot, Sections::of(snapshot).schedules)
     }
 
     /// The length of the entry at the start of a snapshot; zero if there is none.
@@ -204,17 +221,20 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_names_as_many_schedules_as_there_is_room_for() {
-        let (all, length) = ([u64::MAX, 7, 5].map(Sequence::new), entry().encoded_len() as u64);
+    fn the_schedules_that_do_not_fit_follow_the_entry() {
+        let (ended, length) = ([u64::MAX, 7, 5].map(Sequence::new), entry().encoded_len() as u64);
+        let all = ScheduleState { ended: ended.into(), next_firings: [(ended[1], -1)].into() };
         for (more, named) in [(0, 0), (41, 0), (42, 1), (84, 3), (1 << 20, 3)] {
             let mut bytes = BytesMut::new();
-            entry().encode_before_state(all.into_iter(), length + more, &mut bytes);
+            entry().encode_before_state(all.clone(), Index::ZERO, length + more, &mut bytes);
             let bytes = bytes.freeze();
-            assert!(bytes.len() as u64 <= length + more);
-            let read = ConfigureStream::ended_schedules(&bytes, &Limits::default());
-            assert_eq!(read.as_deref(), Ok(&all[..named]), "{more} bytes more");
-            assert_eq!(ConfigureStream::decode(&bytes, &Limits::default()), Ok(entry()));
-            assert_eq!(bytes == entry().to_bytes(), named == 0);
+            let read = |bytes| ConfigureStream::schedules(bytes, &Limits::default()).unwrap();
+            assert_eq!(read(&bytes), all, "{more} bytes more");
+            let json = ConfigureStream::without_further_schedules(&bytes);
+            assert!(json.len() as u64 <= length + more);
+            assert_eq!(read(&json).ended, ended[..named], "{more} bytes more");
+            assert_eq!(ConfigureStream::decode(&json, &Limits::default()), Ok(entry()));
+            assert_eq!(ConfigureStream::split(&bytes), (Some(json), Bytes::new()));
         }
     }
 

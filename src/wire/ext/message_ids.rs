@@ -12,9 +12,10 @@ use alloc::vec::Vec;
 use bytes::{BufMut, BytesMut};
 use serde::Serialize;
 
+use super::section;
 use crate::ids::Sequence;
 
-const MARKER: u8 = 252;
+pub(super) const MARKER: u8 = 252;
 /// The usual bytes of an id.
 pub(crate) const ID_BYTES: u64 = 20;
 /// The most ids of one snapshot, so that their length has 32 bits.
@@ -56,31 +57,21 @@ fn put(buffer: &mut BytesMut, value: &impl Serialize) {
 
 impl<'a> MessageIds<'a> {
     pub(crate) fn encode(ids: impl Iterator<Item = &'a KnownId>, buffer: &mut BytesMut) {
-        buffer.put_u8(MARKER);
-        buffer.put_u32_le(0);
-        let (start, mut last) = (buffer.len(), KnownId::default());
-        buffer.put_u8(0);
-        for id in ids {
-            buffer.put_u128_le(id.hash);
-            let step = id.sequence.get().wrapping_sub(last.sequence.get()).cast_signed();
-            put(buffer, &(step, id.timestamp.wrapping_sub(last.timestamp)));
-            last = *id;
-        }
-        let length = (buffer.len() - start) as u32;
-        buffer[start - 4..start].copy_from_slice(&length.to_le_bytes());
-    }
-
-    /// The length of the ids at the start of these bytes; zero if there are none.
-    pub(super) fn length_in(bytes: &[u8]) -> usize {
-        let length = bytes.strip_prefix(&[MARKER]).and_then(<[u8]>::first_chunk);
-        length.map_or(0, |length| {
-            bytes.len().min((u32::from_le_bytes(*length) as usize).saturating_add(5))
-        })
+        section::put(MARKER, buffer, |buffer| {
+            let mut last = KnownId::default();
+            buffer.put_u8(0);
+            for id in ids {
+                buffer.put_u128_le(id.hash);
+                let step = id.sequence.get().wrapping_sub(last.sequence.get()).cast_signed();
+                put(buffer, &(step, id.timestamp.wrapping_sub(last.timestamp)));
+                last = *id;
+            }
+        });
     }
 
     /// Reads the ids at the start of these bytes.
     pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
-        let ids = bytes.get(5..Self::length_in(bytes))?;
+        let ids = section::body(MARKER, bytes)?;
         let (_, rest) = postcard::take_from_bytes::<Option<(Sequence, i64)>>(ids).ok()?;
         Some(Self { rest, last: KnownId::default() })
     }

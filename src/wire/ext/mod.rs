@@ -10,5 +10,7 @@ pub(super) mod message_ids;
 pub(super) mod range_digest;
 pub(crate) mod record_request;
 pub mod resend;
+pub(super) mod schedule_state;
+mod section;
 pub(super) mod snapshot_transfer;
 pub(crate) mod summary;

@@ -315,3 +315,22 @@ fn two_named_consumers_of_one_origin_are_two_sources() {
     assert!(headers.contains("Nats-Stream-Source: O:C=E2bAJU0S 3 > > o.a"), "{headers}");
     assert_eq!(listing(&mut servers, "O"), "");
 }
+
+/// The first byte of so many positions is also the mark of a part of a snapshot.
+#[test]
+fn a_restart_keeps_the_positions_of_251_or_252_sources() {
+    for count in [251, 252] {
+        let mut servers = Servers::serving(1);
+        servers.js_create(json!({ "name": "O", "subjects": ["o.>"] }));
+        let source = |number| json!({ "name": "O", "filter_subject": format!("o.{number}") });
+        servers
+            .js_create(json!({ "name": "S", "sources": Vec::from_iter((0..count).map(source)) }));
+        (0..count).for_each(|number| _ = ok(servers.js_publish(&format!("o.{number}"), "x")));
+        servers.wait(Duration::from_secs(10));
+        assert_eq!(ok(servers.js("STREAM.PURGE.S", ""))["purged"], count);
+        servers.wait(Duration::from_secs(120));
+        servers.restart();
+        servers.wait(Duration::from_secs(20));
+        assert_eq!(info(&mut servers, "S")["state"]["messages"], 0, "{count}");
+    }
+}

@@ -271,7 +271,7 @@ mod tests {
 
     fn start(turn: &mut Turn<'_, '_>) -> Follower {
         let state = StreamState { messages: 2, last: Sequence::new(2), ..turn.contents.state() };
-        let snapshot = Snapshot::new(None, state, turn.context.limits).unwrap();
+        let snapshot = Snapshot::new(&bytes::Bytes::new(), state, turn.context.limits).unwrap();
         let target = Target { index: Index::new(5), term: Term::new(1), snapshot };
         Follower::start(turn, &mut Origins::default(), target)
     }
