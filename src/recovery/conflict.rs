@@ -153,6 +153,7 @@ mod tests {
             assignment: None,
             is_configured_alone: false,
             is_counted_alone: false,
+            has_candidate: false,
             awaits_census: false,
             awaits_learners: false,
             cluster: &ClusterFacts::default(),

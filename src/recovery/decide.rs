@@ -315,12 +315,17 @@ pub(crate) fn meet(facts: &Facts<'_>, own: &Replica, other: &Replica) -> Encount
     if incarnation <= own_incarnation || facts.disk.is_opening {
         return if other.has_leader { Encounter::Ignore } else { Encounter::Apply };
     }
+    if facts.may_be_needed_again() && !facts.may_be_outdated() {
+        // The meta group's removal stands, but the new incarnation may lack these messages.
+        return if other.serves() { Encounter::SetAside(incarnation) } else { Encounter::Ignore };
+    }
     // A replica that is impaired or in a catchup may need this one's messages, whichever leader it remembers.
     let is_whole =
         other.condition == Condition::Intact && !other.stream.is_some_and(|it| it.catches_up);
-    // A declared replica counts in the census of a history that has no leader.
+    // A declared replica counts in the census of a history that cannot elect a leader.
+    let may_be_needed = facts.disk.is_declared && !facts.has_candidate;
     let has_state = other.last_index >= incarnation.first_index()
-        && (other.serves() || is_whole && !facts.disk.is_declared);
+        && (other.serves() || is_whole && !may_be_needed);
     if has_state && may_yield && !facts.may_be_only_consumer() {
         Encounter::SetAside(incarnation)
     } else if !may_yield && serves_alone(own, other) {

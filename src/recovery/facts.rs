@@ -62,6 +62,8 @@ pub(crate) struct Facts<'a> {
     pub(crate) is_configured_alone: bool,
     /// Whether a census has found no other member.
     pub(crate) is_counted_alone: bool,
+    /// Whether a census has found a member with every committed record.
+    pub(crate) has_candidate: bool,
     /// Whether it has just started, and an assigned server that is no member has yet to respond.
     pub(crate) awaits_census: bool,
     /// Whether it has just started or stepped down, and a [possible learner](Self::possible_learners) has yet to respond.
@@ -226,17 +228,21 @@ impl<'a> Facts<'a> {
                 || self.is_assigned_alone() && self.may_have_moved())
     }
 
-    /// The servers to which a stream in files may have moved or grown without its assignment showing that.
+    /// The servers to which a stream in files may have moved or grown without its assignment showing that, or
+    /// from which it was removed after its declared snapshot.
     pub(crate) fn forgotten_holders(&self) -> impl Iterator<Item = PeerId> {
-        let is_possible = self.may_be_outdated() && !self.policy.in_memory;
+        let is_declared =
+            self.disk.is_declared && self.kind == Kind::Stream && self.assignment.is_some();
+        let is_possible = (self.may_be_outdated() || is_declared) && !self.policy.in_memory;
         let servers = self.cluster.servers.iter().copied();
         servers.filter(move |server| is_possible && !self.cluster.removed.contains(server))
     }
 
-    /// Whether this replica of a stream in files was removed before the meta group's rescue. The remaining
-    /// members may have gone back with the meta group, to before their last messages.
+    /// Whether this replica of a stream in files was removed. The remaining members may have gone back since, to
+    /// before their last messages.
     pub(crate) fn may_be_needed_again(&self) -> bool {
-        self.may_be_outdated()
+        self.kind == Kind::Stream
+            && self.policy.takes_census
             && !self.policy.in_memory
             && self.disk.has_records
             && !self.cluster.removed.contains(&self.me)

@@ -142,6 +142,11 @@ impl Census {
         self.is_alone
     }
 
+    /// Whether the last verdict would elect a member.
+    pub(super) const fn has_candidate(&self) -> bool {
+        self.backed.is_some()
+    }
+
     /// The replica from which a rescue would continue.
     pub(super) fn survivor(&self) -> Option<PeerId> {
         self.verdict.map(|verdict| verdict.survivor)
@@ -303,9 +308,10 @@ impl Census {
         let quick = timers.heartbeat / QUICK_ROUNDS;
         self.is_deserted =
             around.assignment.is_some() && raft.members().are_deserted(context.common);
-        if self.round == 0 && (waits || self.is_deserted || !raft.is_intact()) {
+        let is_removed = member.has_missed_removal(around, &context.common.cluster);
+        if self.round == 0 && (waits || self.is_deserted || is_removed || !raft.is_intact()) {
             // Most impaired members hear from a leader within a heartbeat.
-            let expects_none = self.rejoins || self.is_deserted || raft.is_alone();
+            let expects_none = self.rejoins || self.is_deserted || is_removed || raft.is_alone();
             let wait = if expects_none { 0 } else { QUICK_ROUNDS + 1 };
             self.next_round = self.next_round.min(self.led_at + quick * wait);
         }

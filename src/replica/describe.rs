@@ -55,6 +55,7 @@ impl Member {
             assignment: around.assignment,
             is_configured_alone: self.is_configured_alone,
             is_counted_alone: self.census().is_some_and(Census::is_alone),
+            has_candidate: self.census().is_some_and(Census::has_candidate),
             awaits_census: self.awaits_census,
             awaits_learners: self.census().is_some_and(Census::awaits_learners),
             cluster,

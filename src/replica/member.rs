@@ -114,9 +114,21 @@ impl Member {
         let confirms = |it: &Replica| {
             it.serves() && (Incarnation::of(it.term) <= own || !self.raft.is_intact())
         };
-        !around.had_leader
-            && self.facts(around, cluster).may_be_needed_again()
+        self.has_missed_removal(around, cluster)
             && !self.census().is_some_and(|census| census.replicas.values().any(confirms))
+    }
+
+    /// Whether the replica was removed while it was closed or cut off, and may be needed again.
+    #[inline]
+    pub(super) fn has_missed_removal(
+        &self,
+        around: &Surroundings<'_>,
+        cluster: &ClusterFacts,
+    ) -> bool {
+        let facts = self.facts(around, cluster);
+        self.raft.leader().is_none()
+            && facts.may_be_needed_again()
+            && (!around.had_leader || facts.disk.is_member)
     }
 
     /// Adds to Raft's health that an operator is needed.
@@ -231,8 +243,7 @@ impl Member {
         let may_be_member = || {
             self.takes_part(around)
                 || !self.raft.is_intact()
-                || !around.had_leader
-                    && self.facts(around, &context.common.cluster).may_be_needed_again()
+                || self.has_missed_removal(around, &context.common.cluster)
         };
         let needs_leader =
             || self.raft.leader().is_none() && !self.raft.is_opening() && may_be_member();

@@ -176,12 +176,13 @@ fn answer_poll(groups: &mut Groups, sender: PeerId, poll: Poll) {
     let awaits_meta =
         poll.assigned && groups.meta.is_some() && !groups.common.cluster.knows_assignments;
     let is_unopened = poll.assigned && !awaits_meta && named(groups, &poll.group).is_none();
-    let is_claimed = match is_unopened {
-        true => unassigned::claim(groups, &poll.group),
-        false => !awaits_meta && unassigned::claim_removed(groups, &poll.group),
+    let claimed = match is_unopened {
+        true => unassigned::claim(groups, &poll.group).then_some(Condition::Busy),
+        false if awaits_meta => None,
+        false => unassigned::claim_removed(groups, &poll.group, sender),
     };
     let replica = match named(groups, &poll.group) {
-        _ if is_claimed => Replica { condition: Condition::Busy, ..Replica::default() },
+        _ if let Some(condition) = claimed => Replica { condition, ..Replica::default() },
         Some(group) if !(awaits_meta && group.member.raft.is_opening()) => group
             .member
             .describe_to(&surroundings(group), sender, groups.now, &groups.config.timers),

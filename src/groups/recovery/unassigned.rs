@@ -4,11 +4,11 @@
 //! A poll shows that the stream has no leader. The server then asks the meta leader to assign it again, as a
 //! server that is leaving. Its replica thus counts in the census, and is erased only once the stream has moved.
 
-use super::{named, surroundings};
+use super::{facts, named, surroundings};
 use crate::exchange::ToCoordinator;
 use crate::groups::Groups;
-use crate::groups::group::Group;
 use crate::ids::{GroupName, PeerId};
+use crate::wire::control::recovery::Condition;
 use crate::wire::{RaftGroup, StreamChange};
 
 /// Handles a poll for an assigned group that is not open here. Returns whether this server may be about to
@@ -24,12 +24,20 @@ pub(super) fn claim(groups: &mut Groups, name: &str) -> bool {
     request_assignment(groups, name, |group, me| !group.may_be_on(me))
 }
 
-/// Handles a poll for an open group. Returns whether its replica here was removed, and is about to be assigned again.
-pub(super) fn claim_removed(groups: &mut Groups, name: &str) -> bool {
-    let is_in_doubt =
-        |it: &Group| it.member.doubts_removal(&surroundings(it), &groups.common.cluster);
-    named(groups, name).is_some_and(is_in_doubt)
-        && request_assignment(groups, name, |group, me| !group.peers.contains(&me))
+/// Handles a poll for an open group. Returns the condition to report in place of a removed replica's state.
+/// That replica counts again after a restore, which its own census or the meta group's rescue shows.
+pub(super) fn claim_removed(groups: &mut Groups, name: &str, sender: PeerId) -> Option<Condition> {
+    let cluster = &groups.common.cluster;
+    let group =
+        named(groups, name).filter(|it| it.member.doubts_removal(&surroundings(it), cluster))?;
+    let state = group.member.census().and_then(|census| census.replicas.get(&sender));
+    let is_assigned = group.wanted.as_ref().is_some_and(|it| it.assigned.contains(&sender));
+    let is_unknown = is_assigned && state.is_none_or(|it| !it.exists());
+    let is_needed = facts(group, cluster).may_be_outdated()
+        || state.is_some_and(|it| it.provenance.is_declared);
+    let is_claimed =
+        is_needed && request_assignment(groups, name, |group, me| !group.peers.contains(&me));
+    Some(if is_claimed || is_unknown { Condition::Busy } else { Condition::NoReplica })
 }
 
 fn request_assignment(

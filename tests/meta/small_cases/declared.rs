@@ -339,31 +339,45 @@ impl Servers {
     }
 }
 
+/// Scales the stream down while a server is stopped. Returns the remaining server, the removed one, and the disks
+/// from before the last messages.
+fn scale_down(servers: &mut Servers, has_replica: bool) -> (usize, usize, Vec<MemoryDisk>) {
+    (0..servers.count()).for_each(|at| servers.start(at));
+    servers.wait(SECOND * 15);
+    if has_replica {
+        servers.serve().unwrap();
+    }
+    let early = servers.snapshots();
+    servers.create(3);
+    (0..2).for_each(|_| servers.serve().unwrap());
+    let host = |leads| {
+        let is_meant =
+            |at: &usize| servers.stream(*at).is_some_and(|it| servers.leads(*at, it) == leads);
+        (0..servers.count()).find(is_meant).unwrap()
+    };
+    let (kept, removed) = (host(true), host(false));
+    servers.stop(removed);
+    servers.wait(SECOND * 15);
+    servers.update(json!({ "num_replicas": 1 }));
+    servers.wait(SECOND * 30);
+    (kept, removed, early)
+}
+
 /// The remaining server goes back to before the scaling, or to before the stream's creation.
 #[test]
 fn a_removed_replica_counts_if_the_remaining_one_goes_back() {
-    for (has_replica, is_declared) in [(true, false), (true, true), (false, false), (false, true)] {
+    for (has_replica, declared) in
+        [true, false].into_iter().flat_map(|it| [1, 2, 3].map(|n| (it, n)))
+    {
         for first in 0..3 {
-            println!("has a replica: {has_replica}, declared: {is_declared}, first: {first}");
+            println!("has a replica: {has_replica}, declared: {declared}, first: {first}");
             let mut servers = Servers::of_shape(Shape::Assigned, 3);
-            (0..3).for_each(|at| servers.start(at));
-            servers.wait(SECOND * 15);
-            if has_replica {
-                servers.serve().unwrap();
-            }
-            let early = servers.snapshots();
-            (0..2).for_each(|_| servers.serve().unwrap());
-            let leads = |at: &usize| servers.leads(*at, servers.stream(*at).unwrap());
-            let kept = (0..3).find(leads).unwrap();
-            let removed = (kept + 1) % 3;
-            servers.stop(removed);
-            servers.wait(SECOND * 15);
-            servers.update(json!({ "num_replicas": 1 }));
-            servers.wait(SECOND * 30);
+            let (kept, removed, early) = scale_down(&mut servers, has_replica);
             let mut disks = servers.stop_all();
             disks[kept] = early[kept].clone();
+            let declared = &[kept, 3 - kept - removed, removed][..declared];
             for at in (first..first + 3).map(|at| at % 3) {
-                match at != removed || is_declared {
+                match declared.contains(&at) {
                     true => servers.start_declared(at, disks[at].clone()),
                     false => servers.start(at),
                 }
@@ -372,6 +386,19 @@ fn a_removed_replica_counts_if_the_remaining_one_goes_back() {
             servers.has_all_on_one();
         }
     }
+}
+
+#[test]
+fn a_removed_replica_that_returns_after_the_restore_is_set_aside() {
+    let mut servers = Servers::of_shape(Shape::Assigned, 5);
+    let (kept, removed, early) = scale_down(&mut servers, false);
+    servers.stop(kept);
+    servers.start_declared(kept, early[kept].clone());
+    servers.wait(SECOND * 60);
+    servers.start(removed);
+    servers.wait(SECOND * 60);
+    assert!(servers.healths().iter().all(Health::is_healthy), "{:?}", servers.healths());
+    assert!(servers.copies.iter().any(|(at, copy, _)| (*at, copy.messages) == (removed, 2)));
 }
 
 /// Three stopped servers that were restored to their first snapshots, and all the snapshots.
@@ -400,6 +427,17 @@ fn a_later_incarnation_that_continues_the_declared_replicas_needs_no_operator() 
     (0..2).for_each(|at| servers.start_declared(at, snapshots[0][at].clone()));
     servers.start(2);
     servers.recovers(2);
+}
+
+#[test]
+fn a_declared_replica_yields_to_a_later_incarnation_that_needs_its_vote() {
+    let (mut servers, snapshots) = with_snapshots(Shape::Assigned, 2);
+    (0..2).for_each(|at| servers.start_declared(at, snapshots[3][at].clone()));
+    servers.recovers(4);
+    servers.stop_all();
+    servers.start(0);
+    servers.start_declared(1, snapshots[0][1].clone());
+    servers.recovers(5);
 }
 
 /// The paused follower still takes the restored server for its leader.

@@ -356,14 +356,17 @@ impl Cluster {
     }
 
     /// Whether a report of a rollback or a fork is that of a restored machine, or of a group that the
-    /// harness has forked or rescued.
+    /// harness has forked or rescued. After the meta group's rescue, a damaged only replica rescues itself, and
+    /// a removed one may have what it has lost.
     pub(super) fn is_due_to_restore(&self, machine: Machine, seen: &Seen<'_>) -> bool {
         let Seen::Commanded(Command::Report { group: Some(group), report: Report::Impaired(_) }) =
             seen
         else {
             return false;
         };
+        let has_rescued_meta = self.assigned.meta.is_some_and(|meta| self.is_lossy(meta));
         self.restores.restored.contains(&machine)
+            || has_rescued_meta && self.is_lossy(*group) && !self.voters(*group).contains(machine)
             || self.restores.forked.contains(group)
             || self.operator.confirmed.contains_key(group)
             || self.losses[group.0 as usize].blind_founder.is_some()

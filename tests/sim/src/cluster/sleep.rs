@@ -17,10 +17,10 @@ impl Cluster {
     /// Checks that the groups of a settled cluster fall asleep, and that faults wake them.
     pub(crate) fn disturb_sleeping_groups(&mut self) {
         let silence = self.silence();
-        // A group that was created late has a client that still runs.
-        self.stop_clients();
         // A delayed pulse is a sign of life, even from a machine that has crashed.
         self.advance(self.now.max(self.last_replay));
+        // A group that was created late has a client that still runs.
+        self.stop_clients();
         for _ in 0..ROUNDS {
             let sleeps = |cluster: &Self, group| {
                 let mut members = cluster.members_of(group).into_iter();
