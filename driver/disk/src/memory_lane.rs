@@ -184,10 +184,12 @@ mod tests {
         let store = |change| Command::Store { id: StoreId::new(1), group, change, mark };
         let pin = |operation| Command::Pin { group, pin: 1, operation };
         let places = vec![Place { sequence, offset: 0, length }];
+        // A message begins with its op.
+        let block = vec![4; length as usize].into();
         let mut memory = MemoryStorage::start(Arc::new(report)).unwrap();
         for command in [
             Command::OpenGroup { group, name, storage: StorageType::Memory },
-            store(StoreChange::Messages { block: vec![0; length as usize].into(), places }),
+            store(StoreChange::Messages { block, places }),
             pin(PinOperation::Take),
             store(StoreChange::Remove(vec![(sequence, sequence)])),
             pin(PinOperation::Release),

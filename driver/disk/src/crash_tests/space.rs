@@ -29,6 +29,7 @@ struct Node {
     rig: Rig,
     groups: Vec<Group>,
     commits: usize,
+    was_full: bool,
 }
 
 impl Node {
@@ -43,7 +44,12 @@ impl Node {
             let (group, name) = (GroupId(at as u32), rig::name(at));
             rig.engine.execute(Command::OpenGroup { group, name, storage: StorageType::File });
         }
-        Self { rig, groups: vec![Group { state: 100, ..Group::default() }; groups], commits: 0 }
+        Self {
+            rig,
+            groups: vec![Group { state: 100, ..Group::default() }; groups],
+            commits: 0,
+            was_full: false,
+        }
     }
 
     fn write(&mut self, at: usize, change: LogChange) {
@@ -90,7 +96,7 @@ impl Node {
         self.rig.engine.work();
         for event in self.rig.step(step) {
             assert!(!matches!(event, Event::WriteFailed { .. } | Event::StoreFailed { .. }));
-            assert_ne!(event, Event::DiskFull(true));
+            self.was_full |= event == Event::DiskFull(true);
             if let Event::CompactLog(GroupId(at)) = event {
                 let Group { index, state, .. } = self.groups[at as usize];
                 let (term, file) = (Term::new(1), vec![2; state].into());
@@ -217,5 +223,6 @@ fn a_small_disk_with_little_live_data_is_never_full() {
             node.remove(0, |_| true);
             node.publish(0, &[100_000; 8]);
         }
+        assert!(!node.was_full, "slow chores: {has_slow_chores}");
     }
 }

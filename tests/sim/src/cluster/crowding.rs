@@ -16,10 +16,12 @@ use crate::faults::Relief;
 const CROWDED: PerMillion = 300_000;
 
 /// The parts whose growth a node refuses.
-const PARTS: [Part; 6] = [
+const PARTS: [Part; 8] = [
     Part::Messages,
     Part::Subjects,
     Part::Schedules,
+    Part::Ids,
+    Part::Batches,
     Part::PendingAcks,
     Part::Streams,
     Part::Consumers,
