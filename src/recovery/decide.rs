@@ -315,8 +315,9 @@ pub(crate) fn meet(facts: &Facts<'_>, own: &Replica, other: &Replica) -> Encount
     if incarnation <= own_incarnation || facts.disk.is_opening {
         return if other.has_leader { Encounter::Ignore } else { Encounter::Apply };
     }
-    if facts.may_be_needed_again() && !facts.may_be_outdated() {
-        // The meta group's removal stands, but the new incarnation may lack these messages.
+    let was_removed_before = facts.recorded_incarnation() <= own_incarnation;
+    if facts.may_be_needed_again() && was_removed_before && !facts.may_be_outdated() {
+        // Its own history has removed it, but the new incarnation may lack these messages.
         return if other.serves() { Encounter::SetAside(incarnation) } else { Encounter::Ignore };
     }
     // A replica that is impaired or in a catchup may need this one's messages, whichever leader it remembers.
