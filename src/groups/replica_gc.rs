@@ -7,6 +7,9 @@
 //! not extend past that position. Otherwise the server asks the group's leader, and the meta group
 //! records a new position if the replica is not needed. Because removals are part of the
 //! assignment, every restart checks again, and no replica is leaked.
+//!
+//! A stream's replica that has missed its removal also waits until it meets a leader, because the
+//! remaining members may have been restored since.
 
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -283,6 +283,7 @@ pub(crate) enum Encounter {
 ///
 /// | finding | result |
 /// |---|---|
+/// | Its own history has removed it, and the meta group's rescue cannot have undone that | It sets its data aside once the other history has a leader. |
 /// | The other history has a leader | The replica is in *conflict*. It reports `Report::Conflict`, fails its health check, and keeps its data. The other history goes on. |
 /// | The same, but the replica's own leader or quorum took writes until they met | It tells the other history to stop, so neither serves. The group is stuck. A stream with one replica does not stop. |
 /// | The replica's history takes writes, and a newer incarnation does not | It goes on, and tells the other to stop. |
